@@ -5,7 +5,7 @@
 //! stages:
 //!
 //! 1. `protocol` parses it.
-//! 2. `connection` checks it, and puts it into a *run* with the commands that arrived with it.
+//! 2. `connection` checks it, and puts it into a run with the commands that arrived with it.
 //! 3. `execution` executes the run as a read or as a transaction.
 //! 4. `commands` has its row in the command table and its handler, whose interface is in `handler`.
 //!

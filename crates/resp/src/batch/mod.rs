@@ -1,6 +1,5 @@
 //! Executes the commands of one HTTP request, as if they had arrived on a new connection. A
-//! transaction runs as one `EXEC`. Other commands are divided into *runs*, which are groups of
-//! consecutive commands that are executed together.
+//! transaction runs as one `EXEC`. Other commands are divided into runs, like those of a pipeline.
 
 mod answers;
 mod checks;
@@ -16,9 +15,10 @@ use kvstore_service::{
 
 use self::json_replies::JsonReplies;
 use crate::{
-    connection::{monitor_lines::monitor_writer, request::RespRequest, slow_runs},
+    connection::{monitor::monitor_writer, request::RespRequest, slow_runs},
     error::CommandError,
     execution::{
+        RunContext,
         disconnect::IGNORE_DISCONNECT,
         executor::Executor,
         operation::{CommandResults, Operation, Operations},
@@ -142,7 +142,8 @@ impl BatchExecution<'_> {
 
         let is_bulk_delete =
             matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
-        let mut executor = Executor::new(node, self.session, self.caller, Arc::clone(&self.client));
+        let context = RunContext { node, session: self.session, caller: self.caller };
+        let mut executor = Executor::new(context, Arc::clone(&self.client));
         executor.schedule(Operations::new(operations));
 
         while let Some(CommandResults { results, meter: _meter }) =
@@ -154,7 +155,7 @@ impl BatchExecution<'_> {
             tokio::task::consume_budget().await;
         }
 
-        self.client = Arc::clone(&executor.client);
+        self.client = Arc::clone(executor.client());
         Ok(())
     }
 

@@ -1,17 +1,12 @@
 //! The commands that change the state of a connection. Each is executed separately, rather than
 //! together with its neighbors in a pipeline.
-//!
-//! A *barrier* holds a subscriber's later replies back until the messages that were published
-//! before the barrier have been sent.
 
-use std::{io, sync::Arc};
+use std::io;
 
-use kvstore_service::{Caller, Session};
-
+use super::{main_loop::RespConnection, monitor::Monitor, multi::MultiState, request::RespRequest};
 use crate::{
-    connection::{request::RespRequest, state::RespConnection},
+    execution::RunContext,
     handler::{call::CommandCall, command::CommandResult, properties::ConnectionAction},
-    node::client::ClientSettings,
     protocol::reply::Reply,
 };
 
@@ -26,24 +21,23 @@ impl RespConnection<'_> {
     /// Executes a request that changes the connection's state, and sends its replies.
     pub(super) async fn try_action(
         &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
+        context: RunContext<'_>,
         request: &RespRequest<'_>,
     ) -> io::Result<ActionOutcome> {
         use ConnectionAction::{Ping, Quit, Reset};
         let Some(call) = request.call() else { return Ok(ActionOutcome::NotHandled) };
         let Some(action) = request.action() else { return Ok(ActionOutcome::NotHandled) };
         // Between `MULTI` and `EXEC`, most commands are only queued.
-        if self.queue.is_some() && call.spec.is_queued() {
+        if self.multi.is_in_block() && call.spec.is_queued() {
             return Ok(ActionOutcome::NotHandled);
         }
 
         // A subscriber gets these replies only after the messages that were published earlier.
         match action {
-            Ping => self.add_barrier(Vec::new()),
+            Ping => self.subscriber.add_barrier(self.node, Vec::new()),
             // These commands end all subscriptions, so the messages must be sent first.
             Reset | Quit => {
-                self.add_barrier(Vec::new());
+                self.subscriber.add_barrier(self.node, Vec::new());
                 self.wait_for_barriers().await?;
             }
             _ => {}
@@ -53,10 +47,10 @@ impl RespConnection<'_> {
         }
 
         self.show_to_monitors(std::slice::from_ref(request), self.client.database);
-        let results = self.perform_action(session, caller, action, call).await;
+        let results = self.perform_action(context, action, call).await;
 
         // While the request waits for its client, it does not count against the request limit.
-        let _paused = session.pause();
+        let _paused = context.session.pause();
         self.send_action_results(request, results).await?;
         Ok(ActionOutcome::Answered)
     }
@@ -68,7 +62,8 @@ impl RespConnection<'_> {
             Multi | Exec | Discard | Unwatch => true,
             Ping => {
                 // A RESP2 subscriber gets a special reply to a valid `PING [message]`.
-                let needs_special_reply = self.is_resp2_subscriber() && call.arguments.len() <= 1;
+                let needs_special_reply = self.subscriber.is_in_resp2_mode(self.client.version)
+                    && call.arguments.len() <= 1;
                 !needs_special_reply
             }
             _ => false,
@@ -77,20 +72,27 @@ impl RespConnection<'_> {
 
     async fn perform_action(
         &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
+        context: RunContext<'_>,
         action: ConnectionAction,
         CommandCall { spec, arguments }: CommandCall,
     ) -> Vec<CommandResult> {
         use ConnectionAction::{Monitor, Ping, Reset, Subscribe, Unsubscribe, Watch};
+        let RunContext { node, session, caller } = context;
         match action {
             Subscribe(kind) => self
-                .subscribe(session, caller, spec.name, kind, &arguments)
+                .subscriber
+                .subscribe(context, &self.client, &self.socket, spec.name, kind, &arguments)
                 .await
                 .unwrap_or_else(|error| vec![Err(error)]),
-            Unsubscribe(kind) => self.unsubscribe(spec.name, kind, arguments.into_vec()),
-            Watch => vec![self.watch(session, &arguments).await],
-            Monitor => vec![self.start_monitoring(session, caller)],
+            Unsubscribe(kind) => self.subscriber.unsubscribe(
+                node,
+                &self.client,
+                spec.name,
+                kind,
+                arguments.into_vec(),
+            ),
+            Watch => vec![self.multi.watch(node, &self.client, session, &arguments).await],
+            Monitor => vec![self.monitor.start(node, session, caller)],
             Reset => vec![Ok(self.reset())],
             Ping => {
                 let message = Reply::Bulk(arguments.first().cloned().unwrap_or_default());
@@ -98,7 +100,7 @@ impl RespConnection<'_> {
             }
             // Only `QUIT` remains.
             _ => {
-                self.is_closing = true;
+                self.closing.decide();
                 vec![Ok(Reply::OK)]
             }
         }
@@ -117,34 +119,18 @@ impl RespConnection<'_> {
         }
 
         for confirmation in results.flatten() {
-            // `defer` queues the confirmation behind a barrier, or returns it if there is none.
-            if let Some(confirmation) = self.defer(confirmation) {
+            if let Some(confirmation) = self.subscriber.defer(confirmation) {
                 self.socket.send(confirmation, self.client.version).await?;
             }
         }
         Ok(())
     }
 
-    fn start_monitoring(&mut self, session: &Session<'_>, caller: &Arc<Caller>) -> CommandResult {
-        if self.monitor.is_none() {
-            let monitor = self.node.monitors.add(session, caller, &self.node.shares.messages)?;
-            self.monitor = Some(Box::new(monitor));
-        }
-        Ok(Reply::OK)
-    }
-
     fn reset(&mut self) -> Reply {
-        self.unsubscribe_all();
-        self.queue = None;
-        self.watched = None;
-        self.monitor = None;
-
-        let ClientSettings { id, peer, connected_at, .. } = *self.client;
-        let activity = Arc::clone(&self.client.activity);
-        self.client =
-            Arc::new(ClientSettings { activity, ..ClientSettings::new(id, peer, connected_at) });
-        self.register();
-
+        self.subscriber.unsubscribe_all(self.node, &self.client);
+        self.multi = MultiState::default();
+        self.monitor = Monitor::default();
+        self.client.reset();
         Reply::status("RESET")
     }
 }

@@ -1,15 +1,13 @@
-//! A shortcut for pipelined commands that all overwrite keys unconditionally, such as `SET` and
-//! `MSET`. Such *puts* are written as one batch, without reading the keys first. The replies are
-//! the same as those of the executor.
+//! A shortcut for runs whose commands all overwrite keys unconditionally, such as `SET` and
+//! `MSET`. They are written as one batch, without reading the keys first. The replies are
+//! the same as those of the executor. Bulk loads and caches that pipeline `SET` need this.
 
 use kvstore_service::{LongName, Session};
 use kvstore_types::{Item, Mutation};
 
+use super::request::RespRequest;
 use crate::{
-    connection::{request::RespRequest, state::RespConnection},
-    data::databases::DatabaseNumber,
-    handler::command::CommandResult,
-    protocol::reply::Reply,
+    data::databases::DatabaseNumber, handler::command::CommandResult, protocol::reply::Reply,
 };
 
 pub(super) enum PutOutcome {
@@ -25,28 +23,24 @@ struct PutBatch {
     long_names: Vec<LongName>,
 }
 
-impl RespConnection<'_> {
-    pub(super) async fn put_all(
-        &self,
-        session: &Session<'_>,
-        requests: &[RespRequest<'_>],
-    ) -> PutOutcome {
-        let now_ms = session.store_clock().as_micros() / 1_000;
-        let Some(batch) = PutBatch::collect(requests, self.client.database, now_ms) else {
-            return PutOutcome::NeedsTransaction;
-        };
+pub(super) async fn put_all(
+    session: &Session<'_>,
+    database: DatabaseNumber,
+    requests: &[RespRequest<'_>],
+) -> PutOutcome {
+    let now_ms = session.store_clock().as_micros() / 1_000;
+    let Some(batch) = PutBatch::collect(requests, database, now_ms) else {
+        return PutOutcome::NeedsTransaction;
+    };
 
-        let is_pipeline = requests.len() > 1;
-        match session.put_all(batch.items, &batch.long_names, is_pipeline).await {
-            Ok(true) => PutOutcome::Finished(Ok(Reply::OK)),
-            // The service has written nothing, for example because a key is locked.
-            Ok(false) => PutOutcome::NeedsTransaction,
-            // Nothing was applied, and some of the commands may succeed separately.
-            Err(error) if is_pipeline && error.may_succeed_in_parts() => {
-                PutOutcome::NeedsTransaction
-            }
-            Err(error) => PutOutcome::Finished(Err(error.into())),
-        }
+    let is_pipeline = requests.len() > 1;
+    match session.put_all(batch.items, &batch.long_names, is_pipeline).await {
+        Ok(true) => PutOutcome::Finished(Ok(Reply::OK)),
+        // The service has written nothing, for example because a key is locked.
+        Ok(false) => PutOutcome::NeedsTransaction,
+        // Nothing was applied, and some of the commands may succeed separately.
+        Err(error) if is_pipeline && error.may_succeed_in_parts() => PutOutcome::NeedsTransaction,
+        Err(error) => PutOutcome::Finished(Err(error.into())),
     }
 }
 

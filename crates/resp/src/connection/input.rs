@@ -1,15 +1,19 @@
 //! Splits the received bytes into requests, up to the limits of one iteration of the connection's
 //! main loop.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
+use kvstore_net::DropReason;
 use smallvec::SmallVec;
 
+use super::{client::ConnectedClient, request::RespRequest, socket::RespSocket};
 use crate::{
-    connection::{request::RespRequest, state::RespConnection},
     limits::{
         ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, ITERATION_BYTES_MAX,
         ITERATION_COMMANDS_MAX,
     },
+    node::{metrics::INPUT_LIMIT_DISCONNECTS, state::RespNode},
     protocol::parse::{ArgumentRanges, CommandLimits, ProtocolError, RespParser},
 };
 
@@ -37,38 +41,29 @@ pub(super) struct ParsedCommands {
     pub(super) protocol_error: Option<ProtocolError>,
 }
 
-impl RespConnection<'_> {
+impl InputLimits {
     /// Raises the socket's limits if the connection has authenticated, and returns the parser's.
     #[inline]
-    pub(super) fn update_input_limits(&mut self) -> InputLimits {
-        if !self.has_token() {
+    pub(super) fn update(
+        node: &RespNode,
+        client: &ConnectedClient<'_>,
+        socket: &mut RespSocket,
+    ) -> Self {
+        if !client.has_token() {
             // An unauthenticated connection runs one command per iteration, because that command
             // may be the `AUTH` that allows the next one to be large.
             let per_command = CommandLimits {
                 arguments: ANONYMOUS_ARGUMENTS_MAX,
                 bytes: ANONYMOUS_COMMAND_BYTES_MAX,
             };
-            return InputLimits { per_command, commands: 1 };
+            return Self { per_command, commands: 1 };
         }
 
-        let node = self.node;
         let body_bytes = node.service.limits().body_bytes_max;
-        self.socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
+        socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
 
         let per_command = CommandLimits { arguments: ARGUMENTS_MAX, bytes: body_bytes };
-        InputLimits { per_command, commands: ITERATION_COMMANDS_MAX }
-    }
-
-    /// Removes the first `length` bytes from the input and returns them.
-    #[inline]
-    pub(super) fn take_input(&mut self, length: usize) -> Bytes {
-        // If no command is complete yet, leave the input buffer as it is. It is still growing, and
-        // splitting it would force a copy.
-        if length == 0 {
-            return Bytes::new();
-        }
-
-        self.socket.input.split_to(length).freeze()
+        Self { per_command, commands: ITERATION_COMMANDS_MAX }
     }
 }
 
@@ -113,5 +108,25 @@ impl ParsedCommands {
             }
             start = end;
         }
+    }
+}
+
+/// Reports that a connection is closed because its remaining input is unusable.
+pub(super) fn report_protocol_error(socket: &RespSocket, error: &ProtocolError) {
+    socket.report_drop(DropReason::ProtocolError);
+    if matches!(error, ProtocolError::TooLarge(_)) {
+        INPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
+    }
+
+    // A client that has not authenticated has lower limits, which no setting raises.
+    if !socket.is_authenticated() {
+        return;
+    }
+    match error {
+        ProtocolError::TooLarge(text) => {
+            kvstore_service::log_setting_once("--max-body-bytes", text)
+        }
+        ProtocolError::TooManyArguments(text) => kvstore_service::log_limit_once("arguments", text),
+        ProtocolError::Malformed(_) | ProtocolError::Http => {}
     }
 }

@@ -1,34 +1,38 @@
 //! Everything that needs a client's socket: receiving commands, dividing them into runs, and
 //! sending replies and messages.
+//!
+//! Each *iteration* of the main loop parses the commands that have arrived (`main_loop.rs`). It
+//! divides them into *runs*, which are consecutive commands that are admitted and executed together
+//! (`runs.rs`). `pipeline.rs` passes each run to the executor, and `replies.rs` sends the results.
+//!
+//! A `RespConnection` consists of these types, and only their own methods change their state:
+//!
+//! | Type | State |
+//! |---|---|
+//! | `RespSocket` | The socket and its buffers |
+//! | `ConnectedClient` | The client's settings and token |
+//! | `MultiState` | The open `MULTI` block and the watched keys |
+//! | `Subscriber` | The subscriptions, and the replies that wait for their messages |
+//! | `Monitor` | The lines of `MONITOR` |
+//! | `CacheTracking` | The registration for client-side caching |
+//! | `Closing` | Whether and when the connection closes |
 
-pub(crate) mod actions;
-mod admission;
-pub(crate) mod blocking;
+mod actions;
+mod blocking;
+mod client;
 mod closing;
-mod dispatch;
-mod execute;
 mod fast_gets;
 mod fast_puts;
-mod get_batch;
 mod input;
-mod iteration;
-mod last_reply;
 mod main_loop;
-mod messages;
-pub(crate) mod monitor_lines;
-pub(crate) mod multi;
-pub(crate) mod pipeline;
-mod preview;
-mod protocol_errors;
+pub(crate) mod monitor;
+mod multi;
+mod pipeline;
 mod replies;
 pub(crate) mod request;
-pub(crate) mod runs;
-pub(crate) mod serve;
+mod runs;
+mod serve;
 pub(crate) mod slow_runs;
-pub(crate) mod socket;
-pub(crate) mod state;
-pub(crate) mod subscriber;
+mod socket;
+mod subscriber;
 mod tracking;
-mod unsubscribe;
-mod waiting;
-mod watch;

@@ -1,31 +1,42 @@
-//! The connection's side of `MULTI`, `EXEC` and `DISCARD`. A *block* consists of the commands
-//! between `MULTI` and `EXEC`.
+//! The connection's side of `MULTI`, `EXEC`, `DISCARD` and `WATCH`. A *block* consists of the
+//! commands between `MULTI` and `EXEC`.
 //!
-//! If a command is rejected while a block is open, the block is *aborted*, and `EXEC` fails with
+//! If a command is rejected while a block is open, the block is aborted, and `EXEC` fails with
 //! `EXECABORT`. If a `WATCH` has failed, `EXEC` returns null, as if a watched key had changed.
 
-use bytes::Bytes;
-use kvstore_service::{RejectionReason, Reservation};
-use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use kvstore_service::{RejectionReason, Reservation, Session};
+use kvstore_types::{
+    Key,
+    limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
+};
+
+use super::{request::RespRequest, runs::RunNeeds};
 use crate::{
-    connection::{
-        request::RespRequest,
-        state::{RespConnection, RunNeeds, TransactionQueue},
-    },
     error::CommandError,
-    execution::operation::Operation,
+    execution::operation::{KeyRevisions, Operation},
     handler::{
         call::CommandCall,
         command::CommandResult,
         properties::{CommandKind, ConnectionAction},
     },
-    node::{memory_shares::waiting_commands_full, state::RespNode},
+    node::{
+        client::ClientSettings, memory_shares::waiting_commands_full, state::RespNode,
+        watch_counts::CountedWatches,
+    },
     protocol::reply::Reply,
 };
 
-/// When the `EXEC` of a queued command arrives. A *run* is a group of pipelined commands that are
-/// executed together.
+/// What a connection has collected for its next `EXEC`.
+#[derive(Default)]
+pub(super) struct MultiState {
+    block: Option<Box<OpenBlock>>,
+    watched: Option<Box<WatchedKeys>>,
+}
+
+/// When the `EXEC` of a queued command arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExecArrival {
     InThisRun,
@@ -40,55 +51,102 @@ pub(super) enum EndedBlock {
     WatchFailed,
 }
 
-impl RespConnection<'_> {
-    pub(crate) fn multi(&mut self) -> CommandResult {
-        if self.queue.is_some() {
+/// The commands queued between `MULTI` and `EXEC`.
+struct OpenBlock {
+    calls: Vec<CommandCall>,
+    needs: RunNeeds,
+    reservation: Reservation,
+    /// Whether a command was rejected, in which case `EXEC` runs none of them.
+    is_aborted: bool,
+}
+
+/// The keys passed to `WATCH`, each with its revision at that time.
+struct WatchedKeys {
+    keys: KeyRevisions,
+    /// Whether a `WATCH` failed. The client may already have sent its transaction, which must not
+    /// run without the check.
+    has_failed: bool,
+    reservation: Reservation,
+    /// Includes these keys in the node's statistics until it is dropped.
+    counted: CountedWatches,
+}
+
+impl MultiState {
+    pub(super) const fn is_in_block(&self) -> bool {
+        self.block.is_some()
+    }
+
+    /// Returns whether the connection has neither an open block nor a `WATCH`.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.block.is_none() && self.watched.is_none()
+    }
+
+    /// Returns the commands of the open block, which has none once it is aborted.
+    pub(super) fn queued_calls(&self) -> Option<&[CommandCall]> {
+        self.block.as_ref().map(|block| &*block.calls)
+    }
+
+    pub(super) fn block_needs(&self) -> Option<RunNeeds> {
+        self.block.as_ref().map(|block| block.needs)
+    }
+
+    pub(super) fn watched_key_count(&self) -> usize {
+        self.watched.as_ref().map_or(0, |watched| watched.keys.len())
+    }
+
+    pub(super) fn begin(&mut self, node: &RespNode) -> CommandResult {
+        if self.block.is_some() {
             return Err(CommandError::text("ERR MULTI calls can not be nested"));
         }
 
-        self.queue = Some(Box::new(TransactionQueue {
+        self.block = Some(Box::new(OpenBlock {
             calls: Vec::new(),
-            reservation: self.node.service.budget().empty_reservation(),
+            reservation: node.service.budget().empty_reservation(),
             is_aborted: false,
             needs: RunNeeds::default(),
         }));
         Ok(Reply::OK)
     }
 
-    pub(crate) fn discard(&mut self) -> CommandResult {
-        self.queue.take().ok_or(CommandError::text("ERR DISCARD without MULTI"))?;
+    pub(super) fn discard(&mut self) -> CommandResult {
+        self.block.take().ok_or(CommandError::text("ERR DISCARD without MULTI"))?;
         self.watched = None;
         Ok(Reply::OK)
     }
 
     /// Queues a command for `EXEC`.
-    pub(super) fn enqueue(&mut self, call: CommandCall, exec: ExecArrival) -> CommandResult {
+    pub(super) fn enqueue(
+        &mut self,
+        node: &RespNode,
+        call: CommandCall,
+        exec: ExecArrival,
+    ) -> CommandResult {
         if call.spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
         }
 
-        if let Some(queue) = &mut self.queue
-            && !queue.is_aborted
+        if let Some(block) = &mut self.block
+            && !block.is_aborted
         {
-            queue.reserve(self.node, &call, exec)?;
-            queue.push(call, exec);
+            block.reserve(node, &call, exec)?;
+            block.push(call, exec);
         }
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Marks the transaction as aborted after a command between `MULTI` and `EXEC` was rejected.
-    pub(crate) fn abort(&mut self) {
-        if let Some(queue) = &mut self.queue {
-            queue.calls = Vec::new();
-            queue.is_aborted = true;
-            let _ = queue.reservation.resize(0);
+    /// Aborts the open block after one of its commands was rejected.
+    pub(super) fn abort(&mut self) {
+        if let Some(block) = &mut self.block {
+            block.calls = Vec::new();
+            block.is_aborted = true;
+            let _ = block.reservation.resize(0);
         }
     }
 
     /// Ends the block for `EXEC`.
     pub(super) fn take_block(&mut self) -> Result<EndedBlock, CommandError> {
-        let TransactionQueue { calls, reservation, is_aborted, .. } =
-            *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
+        let OpenBlock { calls, reservation, is_aborted, .. } =
+            *self.block.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
         let watched = self.watched.take();
         if is_aborted {
             return Err(CommandError::text(
@@ -104,10 +162,12 @@ impl RespConnection<'_> {
         Ok(EndedBlock::Runnable(Operation::Exec(calls, watched_keys), reservation))
     }
 
-    /// Returns the error for a rejected command. This aborts an open transaction, and a rejected
+    /// Returns the error for a rejected command. This aborts an open block, and a rejected
     /// `EXEC` also discards it.
-    pub(crate) fn reject(
+    pub(super) fn reject(
         &mut self,
+        node: &RespNode,
+        client: &ClientSettings,
         request: &RespRequest<'_>,
         error: CommandError,
     ) -> CommandError {
@@ -118,7 +178,9 @@ impl RespConnection<'_> {
         match request.action() {
             // The client cannot have foreseen the error, so it may already have sent its block.
             // That block must not run while the keys are not watched.
-            Some(ConnectionAction::Watch) if is_from_server => self.watched().has_failed = true,
+            Some(ConnectionAction::Watch) if is_from_server => {
+                self.watched(node, client).has_failed = true
+            }
             Some(ConnectionAction::Exec) => {
                 let _ = self.discard();
                 if let CommandError::Text(text) = &error {
@@ -130,9 +192,59 @@ impl RespConnection<'_> {
         }
         error
     }
+
+    pub(super) async fn watch(
+        &mut self,
+        node: &RespNode,
+        client: &ClientSettings,
+        session: &Session<'_>,
+        names: &[Bytes],
+    ) -> CommandResult {
+        if self.block.is_some() {
+            return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
+        }
+
+        let database = client.database;
+        let watched = self.watched(node, client);
+        // Assume a failure, so that an early return leaves the flag set. Success restores it.
+        let had_failed = std::mem::replace(&mut watched.has_failed, true);
+
+        if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
+            let text = format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys");
+            return Err(CommandError::over_limit("watched keys", text));
+        }
+
+        let keys: Vec<Key> =
+            names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
+        let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
+        let revisions = session.revisions(&keys).await?;
+
+        let is_reserved = watched.reservation.grow(bytes as u64);
+        if !is_reserved {
+            return Err(waiting_commands_full());
+        }
+        watched.keys.extend(revisions);
+        watched.counted.add(keys);
+        watched.has_failed = had_failed;
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        self.watched = None;
+    }
+
+    fn watched(&mut self, node: &RespNode, client: &ClientSettings) -> &mut WatchedKeys {
+        let budget = &node.shares.waiting_commands;
+        self.watched.get_or_insert_with(|| {
+            let reservation = budget.empty_reservation();
+            let activity = Arc::clone(&client.activity);
+            let counted = CountedWatches::new(Arc::clone(&node.watches), activity);
+            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation, counted })
+        })
+    }
 }
 
-impl TransactionQueue {
+impl OpenBlock {
     /// Reserves the memory for one more command.
     fn reserve(
         &mut self,

@@ -1,5 +1,4 @@
-//! Finds the commands at the start of a pipeline that can be admitted and executed together. Such
-//! commands are called a *run*.
+//! Finds the run at the start of a pipeline.
 //!
 //! A run can mix reads, writes, scripts, `MULTI` blocks and invalid commands. Any other command,
 //! such as `WATCH`, a listing or a blocking command, forms a separate run.
@@ -7,12 +6,8 @@
 use kvstore_service::ResourceDemand;
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
+use super::{multi::MultiState, request::RespRequest, subscriber::Subscriber};
 use crate::{
-    connection::{
-        preview::ConnectionPreview,
-        request::RespRequest,
-        state::{RespConnection, RunNeeds},
-    },
     handler::{
         command::CommandSpec,
         properties::{CommandFlag, CommandKind, ConnectionAction},
@@ -20,21 +15,22 @@ use crate::{
     limits::{ARGUMENT_BYTES, RUN_KEYS_MAX},
 };
 
+/// The extent of a run, and what it needs from admission control.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct CommandRun {
-    pub(crate) len: usize,
+pub(super) struct CommandRun {
+    pub(super) len: usize,
     /// The number of commands that count toward the rate limit.
-    pub(crate) metered: usize,
+    pub(super) metered: usize,
     /// The index in the command table of the first command that uses the store.
-    pub(crate) first_use_of_store: Option<usize>,
+    pub(super) first_use_of_store: Option<usize>,
     /// The number of commands up to and including the run's last `EXEC`, or 0 without one. In
     /// `MULTI, SET, EXEC, MULTI, SET`, it is 3. The second `SET` must stay in memory after this
     /// run, because its `EXEC` belongs to a later run.
-    pub(crate) through_last_exec: usize,
+    pub(super) through_last_exec: usize,
     /// The number of `GET` commands.
-    pub(crate) gets: usize,
+    pub(super) gets: usize,
     /// The number of commands that may be unconditional puts.
-    pub(crate) puts: usize,
+    pub(super) puts: usize,
     /// An upper bound on the number of keys.
     keys: usize,
     /// The number of those keys that write commands name.
@@ -44,9 +40,50 @@ pub(crate) struct CommandRun {
 }
 
 impl CommandRun {
+    /// Returns the run at the start of `requests`. It has at least one command and at most `metered_max` that count
+    /// toward the rate limit.
+    pub(super) fn take(
+        mut preview: ConnectionPreview,
+        requests: &[RespRequest<'_>],
+        metered_max: usize,
+    ) -> Self {
+        let mut run = Self::default();
+
+        for request in requests {
+            let Ok(spec) = request.checked_spec() else {
+                preview.skip_invalid(request);
+                run.len += 1;
+                continue;
+            };
+
+            let is_queued = preview.would_queue(spec);
+            let needs = preview.advance(spec, request.argument_ranges.len());
+            let metered = if is_metered(spec) { run.metered + 1 } else { run.metered };
+            let is_first = run.len == 0;
+            let fits = run.has_room_for(needs) && metered <= metered_max;
+            if !is_first && !fits {
+                break;
+            }
+
+            run.len += 1;
+            run.metered = metered;
+            if !is_queued {
+                run.add_executed(request, spec, needs.keys);
+            }
+
+            // A command that needs its own run or has too many keys only gets here as the first
+            // command, which is always accepted. No other command may join that command.
+            if needs.is_separate_run || run.keys > RUN_KEYS_MAX {
+                break;
+            }
+        }
+
+        run
+    }
+
     /// Returns the resources that admission control must reserve for the run. During an overload,
     /// an `Entries` run can be rejected, but a `Control` run cannot.
-    pub(crate) const fn demand(&self) -> ResourceDemand {
+    pub(super) const fn demand(&self) -> ResourceDemand {
         if self.first_use_of_store.is_none() {
             return ResourceDemand::Control;
         }
@@ -94,49 +131,92 @@ impl CommandRun {
     }
 }
 
-impl RespConnection<'_> {
-    /// Returns the next run, which has at least one command and at most `metered_max` that count
-    /// toward the rate limit.
-    pub(crate) fn next_run(&self, requests: &[RespRequest<'_>], metered_max: usize) -> CommandRun {
-        let mut run = CommandRun::default();
-        // The preview tracks the state that the connection will have after the commands so far,
-        // such as being inside `MULTI`.
-        let mut preview = ConnectionPreview::of(self);
-
-        for request in requests {
-            let Ok(spec) = request.checked_spec() else {
-                preview.skip_invalid(request);
-                run.len += 1;
-                continue;
-            };
-
-            let is_queued = preview.would_queue(spec);
-            let needs = preview.advance(spec, request.argument_ranges.len());
-            let metered = if is_metered(spec) { run.metered + 1 } else { run.metered };
-            let is_first = run.len == 0;
-            let fits = run.has_room_for(needs) && metered <= metered_max;
-            if !is_first && !fits {
-                break;
-            }
-
-            run.len += 1;
-            run.metered = metered;
-            if !is_queued {
-                run.add_executed(request, spec, needs.keys);
-            }
-
-            // A command that needs its own run or has too many keys only gets here as the first
-            // command, which is always accepted. No other command may join that command.
-            if needs.is_separate_run || run.keys > RUN_KEYS_MAX {
-                break;
-            }
-        }
-
-        run
-    }
-}
-
 /// Returns whether a command counts toward the rate limit.
 const fn is_metered(spec: &CommandSpec) -> bool {
     !spec.has(CommandFlag::Unmetered) && !spec.has(CommandFlag::NoAuth)
+}
+
+/// The requirements that a command or a `MULTI` block places on its run.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RunNeeds {
+    /// An upper bound on the number of keys.
+    keys: usize,
+    is_separate_run: bool,
+}
+
+impl RunNeeds {
+    /// Adds a command to a block. A block with `SELECT` needs a separate run, because the keys of
+    /// later commands would depend on whether the block succeeds.
+    pub(super) fn add_queued(&mut self, spec: &CommandSpec, arguments: usize) {
+        self.keys += spec.keys_max(arguments);
+        self.is_separate_run |= !spec.can_share_run() || spec.has(CommandFlag::Selects);
+    }
+}
+
+/// The state that a connection will have after the commands that have been examined so far.
+/// Predicting it lets pipelined `MULTI` blocks share a commit, as when the requests of a web server
+/// send their rate limits over one connection.
+pub(super) struct ConnectionPreview {
+    /// The requirements of the open `MULTI` block.
+    block: Option<RunNeeds>,
+    watched_keys: usize,
+    is_subscriber: bool,
+}
+
+impl ConnectionPreview {
+    pub(super) fn of(multi: &MultiState, subscriber: &Subscriber) -> Self {
+        Self {
+            block: multi.block_needs(),
+            watched_keys: multi.watched_key_count(),
+            is_subscriber: subscriber.is_active(),
+        }
+    }
+
+    /// Returns whether a command would be queued in a `MULTI` block instead of being executed.
+    const fn would_queue(&self, spec: &CommandSpec) -> bool {
+        self.block.is_some() && spec.is_queued()
+    }
+
+    /// Moves past an invalid command. Even an invalid `EXEC` ends its block.
+    fn skip_invalid(&mut self, request: &RespRequest<'_>) {
+        if request.action() == Some(ConnectionAction::Exec) {
+            self.block = None;
+        }
+    }
+
+    /// Moves past a command, and returns the requirements that it places on its run. A command that
+    /// is queued in a `MULTI` block requires nothing yet. Its requirements collect in `block`, and
+    /// `EXEC` returns their total together with the watched keys, which `EXEC` must check.
+    #[inline]
+    fn advance(&mut self, spec: &CommandSpec, arguments: usize) -> RunNeeds {
+        use ConnectionAction::{Discard, Exec, Multi, Unwatch};
+        if let Some(block) = &mut self.block
+            && spec.is_queued()
+        {
+            block.add_queued(spec, arguments);
+            return RunNeeds::default();
+        }
+
+        match spec.options.action {
+            Some(Multi) => {
+                self.block.get_or_insert_default();
+                RunNeeds::default()
+            }
+            Some(Exec) => {
+                let Some(block) = self.block.take() else { return RunNeeds::default() };
+                let watched_keys = std::mem::take(&mut self.watched_keys);
+                RunNeeds { keys: block.keys + watched_keys, ..block }
+            }
+            // `DISCARD` ends the block. `UNWATCH` gets here only outside a block.
+            Some(Discard | Unwatch) => {
+                self.block = None;
+                RunNeeds::default()
+            }
+            // The reply to a subscriber's `PING` must follow the messages before it.
+            Some(_) if self.is_subscriber => RunNeeds { keys: 0, is_separate_run: true },
+            _ => {
+                RunNeeds { keys: spec.keys_max(arguments), is_separate_run: !spec.can_share_run() }
+            }
+        }
+    }
 }

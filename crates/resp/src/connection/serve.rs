@@ -7,7 +7,6 @@ use std::{
     pin::{Pin, pin},
     sync::{Arc, atomic::Ordering},
     task::Poll,
-    time::Instant,
 };
 
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
@@ -15,19 +14,13 @@ use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
     ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
-use kvstore_service::{CallerCache, RejectionReason};
+use kvstore_service::RejectionReason;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::main_loop::RespConnection;
 use crate::{
-    connection::{
-        closing::pipeline_tracker::PipelineTracker,
-        socket::RespSocket,
-        state::{Release, RespConnection},
-    },
-    error::CommandError,
-    limits::PIPELINE_PAUSE,
-    node::{client::ClientSettings, client_activity::ClientActivity},
+    error::CommandError, limits::PIPELINE_PAUSE, node::client_activity::ClientActivity,
     server::RespServer,
 };
 
@@ -65,33 +58,6 @@ impl RespServer {
             }
         })
     }
-
-    fn connection(
-        &self,
-        stream: ClientStream,
-        tracker: &RequestTracker,
-    ) -> Box<RespConnection<'_>> {
-        let node = &self.node;
-        let id = node.stats.connections.fetch_add(1, Ordering::Relaxed) + node.first_client_id;
-        let connection = Box::new(RespConnection {
-            node,
-            client: Arc::new(ClientSettings::new(id, stream.peer_addr().ok(), Instant::now())),
-            socket: RespSocket::new(stream, Arc::clone(&tracker.state), &node.anonymous_budget),
-            callers: CallerCache::default(),
-            queue: None,
-            watched: None,
-            subscriptions: None,
-            monitor: None,
-            registration: None,
-            incomplete_since: None,
-            is_closing: false,
-            pipeline: PipelineTracker::default(),
-            release: Release::default(),
-        });
-
-        connection.register();
-        connection
-    }
 }
 
 impl ListenerProtocol for RespServer {
@@ -114,7 +80,7 @@ impl ListenerProtocol for RespServer {
         }
 
         let tracker = RequestTracker::new(&permit);
-        let mut connection = self.connection(stream, &tracker);
+        let mut connection = Box::new(RespConnection::new(&self.node, stream, &tracker));
         Either::Right(Box::pin(async move {
             // Run the main loop. Unless it ends with `Ok`, there are no last replies to wait for.
             {
@@ -133,7 +99,8 @@ impl ListenerProtocol for RespServer {
 
             // Let the client read its last replies. During a shutdown, wait only for a client that
             // is still sending a pipeline of writes, and only until that client falls silent.
-            let RespConnection { socket, pipeline, .. } = &mut *connection;
+            let RespConnection { socket, closing, .. } = &mut *connection;
+            let pipeline = closing.pipeline();
             if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
                 Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
             } else {

@@ -1,4 +1,4 @@
-//! Describes a run (commands that were executed together) for the slow log.
+//! Describes a run for the slow log.
 
 use kvstore_service::SlowRequest;
 

@@ -1,9 +1,12 @@
 //! The outcomes of a client's transaction, and the fallback for each one that has no results.
 //!
 //! The fallback depends on the transaction's `Shape`, and on whether it met an `Obstacle` or failed
-//! with an error. A *pipeline* is a transaction of several independent operations, so it can be
-//! split. A *patch* is an edit, such as an increment, that the store applies itself, so it cannot
-//! conflict.
+//! with an error. A pipeline allows one retry after a conflict, and is then halved. After a full
+//! disk or a limit, its writes run one by one. An `INCR` or `EXPIRE` outside a pipeline also allows
+//! one retry, and then becomes a [patch](super::patches). Other commands retry until their deadline.
+//!
+//! A script or `MULTI` block is never split, and a write that may have been applied is never
+//! repeated.
 
 use kvstore_service::RejectionReason;
 
@@ -40,6 +43,7 @@ pub(crate) enum Obstacle {
 /// The composition of a transaction, which determines its fallbacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
+    /// Several independent operations, so the transaction can be split.
     Pipeline,
     /// One command that may have an equivalent patch.
     Patchable,

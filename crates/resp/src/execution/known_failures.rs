@@ -1,6 +1,6 @@
 //! The errors that operations get instead of running.
 //!
-//! If the store fails a group of operations, the executor runs the group again with that error
+//! If the store fails a list of operations, the executor runs the list again with that error
 //! recorded here. The operations that the error does not affect, such as `SELECT`, then still get
 //! their results.
 

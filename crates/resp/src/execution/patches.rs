@@ -1,42 +1,45 @@
 //! Runs a command as a *patch* after its transaction has kept conflicting. A patch is an increment
 //! or a TTL change that the store applies itself, so it cannot conflict.
 
-use kvstore_service::{BatchItemOutcome, BatchOutcome};
+use kvstore_service::{BatchItemOutcome, BatchOutcome, Session};
 use kvstore_types::{Edit, Patch, PatchError};
 
+use super::operation::Operations;
 use crate::{
+    data::databases::DatabaseNumber,
     error::{NOT_INTEGER, OVERFLOW},
-    execution::{executor::Executor, operation::Operations},
     handler::{arguments::parse_integer, command::CommandResult},
     protocol::reply::Reply,
 };
 
-impl Executor<'_> {
-    /// Returns the key name and a patch with the same effect as the only command, if its arguments
-    /// allow one.
-    pub(super) fn equivalent_patch<'c>(
-        &self,
-        operations: &'c Operations,
-    ) -> Option<(&'c [u8], Patch)> {
-        let call = operations.single_call()?;
-        let to_patch = call.spec.options.patch?;
-        let now_ms = self.session.store_clock().as_micros() / 1_000;
-        let (edit, expiry) = to_patch(&call.arguments, now_ms)?;
-        let value_bytes_max = self.session.limits().value_bytes_max;
-        Some((call.arguments.first()?, Patch { edit, expiry, value_bytes_max }))
-    }
+/// Returns the key name and a patch with the same effect as the only command, if its arguments
+/// allow one.
+pub(super) fn equivalent_patch<'c>(
+    session: &Session<'_>,
+    operations: &'c Operations,
+) -> Option<(&'c [u8], Patch)> {
+    let call = operations.single_call()?;
+    let to_patch = call.spec.options.patch?;
+    let now_ms = session.store_clock().as_micros() / 1_000;
+    let (edit, expiry) = to_patch(&call.arguments, now_ms)?;
+    let value_bytes_max = session.limits().value_bytes_max;
+    Some((call.arguments.first()?, Patch { edit, expiry, value_bytes_max }))
+}
 
-    pub(super) async fn apply_patch(&self, name: &[u8], patch: Patch) -> CommandResult {
-        let is_increment = patch.edit != Edit::Keep;
-        let database = self.client.database;
-        let key = database.key(name)?;
+pub(super) async fn apply_patch(
+    session: &Session<'_>,
+    database: DatabaseNumber,
+    name: &[u8],
+    patch: Patch,
+) -> CommandResult {
+    let is_increment = patch.edit != Edit::Keep;
+    let key = database.key(name)?;
 
-        let outcome = self.session.patch_key(key, database.name_for_write(name), patch).await?;
-        if is_increment {
-            increment_reply(outcome)
-        } else {
-            Ok(matches!(outcome, BatchOutcome::Committed { .. }).into())
-        }
+    let outcome = session.patch_key(key, database.name_for_write(name), patch).await?;
+    if is_increment {
+        increment_reply(outcome)
+    } else {
+        Ok(matches!(outcome, BatchOutcome::Committed { .. }).into())
     }
 }
 

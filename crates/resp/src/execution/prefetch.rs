@@ -1,5 +1,5 @@
-//! Reads ahead for consecutive commands that each use one member of the same large collection. Such
-//! a collection is *paged*, which means that its elements are stored apart from its key.
+//! Reads ahead for consecutive commands that each use one member of the same large collection. On
+//! PostgreSQL, a pipeline of such commands would otherwise wait for a round trip for each of them.
 
 use foldhash::HashMap;
 use kvstore_service::Collection;

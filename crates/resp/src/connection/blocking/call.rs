@@ -1,14 +1,16 @@
 //! Recognizes a command that blocks, and finds the keys that it waits for.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_types::{CollectionKind, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_service::{Caller, Collection, ReadRequirement, Session, ViewError, format_stream_id};
+use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
 
 use crate::{
     commands::stream_reads::{ReadCommand, StreamRead},
     connection::request::RespRequest,
     data::databases::DatabaseNumber,
+    error::CommandError,
     handler::{call::CommandCall, properties::KeyPositions},
     node::{state::RespNode, wait_queues::QueuedClient},
 };
@@ -49,6 +51,50 @@ impl BlockingCall {
         let keys_max = if self.call.spec.keys == KeyPositions::FirstTwo { 1 } else { usize::MAX };
         let keys = self.call.keys(database).take(keys_max).map(|(key, _)| key);
         node.waiters.join(keys, self.kind, consumer_group(&self.call))
+    }
+
+    /// Replaces each `$` of an `XREAD` with its stream's last ID, which must not move while the
+    /// client waits.
+    pub(super) async fn resolve_last_ids(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        database: DatabaseNumber,
+    ) -> Result<(), CommandError> {
+        let call = &mut self.call;
+        if call.spec.keys != KeyPositions::Streams {
+            return Ok(());
+        }
+
+        let names = StreamRead::parse(&call.arguments, ReadCommand::Read)?.names.to_vec();
+        // The arguments end with one ID for each stream.
+        let first_id = call.arguments.len() - names.len();
+        let mut unresolved = Vec::new();
+        for (name, id) in names.iter().zip(call.arguments.iter_mut().skip(first_id)) {
+            if **id == *b"$" {
+                unresolved.push((database.key(name)?, id));
+            }
+        }
+        if unresolved.is_empty() {
+            return Ok(());
+        }
+
+        let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
+        let key_capacity = 0;
+        let mut view = session.view(caller, key_capacity);
+        let may_split = false;
+        session.load_view(&mut view, keys.collect(), Consistency::Linearizable, may_split).await?;
+
+        for (key, id) in unresolved {
+            match Collection::open(&mut view, key, CollectionKind::Stream) {
+                Ok(stream) => *id = format_stream_id(stream.last_id()).into(),
+                // Leave this error to the `XREAD` handler, which reports errors in argument order.
+                Err(ViewError::WrongType) => {}
+                Err(error) => return Err(error.into()),
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::limits::PIPELINE_PAUSE;
 #[derive(Default)]
 pub(crate) struct PipelineTracker {
     /// Whether a command may have been applied since all replies were last sent.
-    pub(crate) has_new_writes: bool,
+    has_new_writes: bool,
     /// Whether an earlier command of this pipeline may have been applied.
     has_earlier_writes: bool,
     /// When the last reply of a pipeline with writes was sent, unless more input has arrived.
@@ -26,6 +26,12 @@ pub(crate) struct PipelineTracker {
 impl PipelineTracker {
     pub(crate) const fn may_have_written(&self) -> bool {
         self.has_new_writes || self.has_earlier_writes
+    }
+
+    /// Records a command that has finished, and whether it may have been applied.
+    #[inline]
+    pub(crate) const fn record_command(&mut self, may_have_written: bool) {
+        self.has_new_writes |= may_have_written;
     }
 
     /// Returns whether the client has been silent for long enough after its last reply.

@@ -1,10 +1,8 @@
 //! A connection's socket and its buffers, which it holds only while they contain data. This module
 //! receives bytes and writes replies, but does not interpret commands.
 
-mod backlog;
 mod receive;
 mod send;
-mod write;
 
 use std::{io, sync::Arc};
 

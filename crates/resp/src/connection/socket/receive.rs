@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kvstore_service::Budget;
 use tokio::io::{AsyncRead, ReadBuf};
 
@@ -75,6 +75,18 @@ impl RespSocket {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
         Poll::Ready(Ok(received.len()))
+    }
+
+    /// Removes the first `length` bytes from the input and returns them.
+    #[inline]
+    pub(crate) fn take_input(&mut self, length: usize) -> Bytes {
+        // If no command is complete yet, leave the input buffer as it is. It is still growing, and
+        // splitting it would force a copy.
+        if length == 0 {
+            return Bytes::new();
+        }
+
+        self.input.split_to(length).freeze()
     }
 
     /// Frees the memory of the input that has been processed.

@@ -1,16 +1,41 @@
-//! Encodes replies into the output buffer, and flushes that buffer when it is full. The connections
-//! of a thread share one spare output buffer.
+//! Encodes replies into the output buffer, and writes them to the socket. The connections of a
+//! thread share one spare output buffer.
+//!
+//! Some clients send their whole pipeline before they read, so they and the server could wait for
+//! each other forever. The replies that the socket does not accept therefore move to a *backlog*,
+//! which is sent before any later reply. It may only be as large as the unparsed input, which is
+//! enough for a long pipeline of writes. Otherwise a write waits, and fails after a timeout without
+//! progress in either direction.
 
-use std::{cell::Cell, io};
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    io,
+    pin::Pin,
+    sync::atomic::Ordering,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
-use super::RespSocket;
+use bytes::{Buf, BytesMut};
+use kvstore_net::{ClientStream, DropReason, SendProgress};
+use kvstore_service::Reservation;
+use tokio::io::AsyncWrite;
+
+use super::{MEMORY_FACTOR, ReplyBacklog, RespSocket};
 use crate::{
-    limits::{RECEIVE_BYTES, SEND_BYTES},
+    limits::{
+        ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, SEND_TIMEOUT_WITHOUT_MEMORY,
+    },
+    node::metrics::SENT_BYTES,
     protocol::reply::{Reply, ReplyBody, RespVersion, write_value},
 };
 
 /// The buffer size for a write whose bytes are not in the output buffer.
 const NO_BUFFER: usize = 0;
+
+/// The factor by which parsed commands may be larger than their encoding.
+const PARSED_SIZE_FACTOR: usize = 4;
 
 thread_local! {
     static SPARE_OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -108,8 +133,7 @@ impl RespSocket {
         self.output.len() >= SEND_BYTES
     }
 
-    /// Writes the output buffer, and leaves it as the thread's spare buffer. This first writes the
-    /// *backlog*, which holds earlier replies for a client that was not reading yet.
+    /// Writes the backlog and the output buffer, and leaves that as the thread's spare buffer.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         if self.output.capacity() > 0 || self.backlog.is_some() {
             let mut output = std::mem::take(&mut self.output);
@@ -119,4 +143,145 @@ impl RespSocket {
         }
         Ok(())
     }
+
+    /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
+    /// buffer. If the write has to wait, this memory is reserved in the meantime.
+    async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
+        let first_try = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await;
+        if let Poll::Ready(done) = first_try {
+            return done;
+        }
+
+        let reservation = self.reserve_for_wait(buffer_bytes);
+        let mut progress = SendProgress::start(&self.stream, &self.state);
+        let done = poll_fn(|cx| {
+            let unsent_before = bytes.len() + self.backlog_bytes();
+            let received_before = self.received;
+            if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
+                return Poll::Ready(done);
+            }
+            // The backlog may only be as large as the unparsed input, so receiving more of a long
+            // pipeline can make room for `bytes`.
+            let is_backlogged = self.read_ahead_until_backlogged(cx, bytes);
+            if is_backlogged {
+                return Poll::Ready(Ok(()));
+            }
+
+            let unsent = bytes.len() + self.backlog_bytes();
+            let has_progressed = unsent != unsent_before || self.received != received_before;
+            if has_progressed {
+                progress = SendProgress::start(&self.stream, &self.state);
+            }
+
+            // If the buffers did not fit into the budget, a separate timeout applies.
+            let (timeout, reason) = match reservation {
+                Some(_) => (self.send_timeout(), DropReason::SendTimeout),
+                None => (SEND_TIMEOUT_WITHOUT_MEMORY, DropReason::MemoryFull),
+            };
+            ready!(progress.poll_stopped(cx, &self.stream, &self.state, timeout));
+            self.report_drop(reason);
+            Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        })
+        .await;
+
+        self.state.clear_stalled();
+        done
+    }
+
+    /// Reserves the memory that the connection keeps while a write waits, which consists of its
+    /// output buffer and its parsed commands.
+    fn reserve_for_wait(&self, buffer_bytes: usize) -> Option<Reservation> {
+        let parsed_bytes = (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
+        let budget = match &self.subscriber {
+            Some(mailbox) => &mailbox.budget,
+            None => &self.reply_budget,
+        };
+        budget.reserve((buffer_bytes + parsed_bytes) as u64)
+    }
+
+    /// Writes the backlog and then `bytes`.
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
+        if let Some(backlog) = &mut self.backlog {
+            ready!(poll_write_all(&mut self.stream, cx, &mut backlog.bytes))?;
+        }
+        ready!(poll_write_all(&mut self.stream, cx, bytes))?;
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.backlog = None;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns how long a write may make no progress. A subscriber normally has no timeout, because
+    /// its mailbox disconnects it once too many messages are queued.
+    fn send_timeout(&self) -> Duration {
+        // A long pipeline that waits behind the messages holds memory that other requests need.
+        let holds_requests = self.reservation.bytes() > 0;
+        match &self.subscriber {
+            Some(mailbox) if !mailbox.has_failed() && !holds_requests => Duration::MAX,
+            _ => SEND_TIMEOUT,
+        }
+    }
+
+    /// Receives input until there is enough of it to allow `bytes` in the backlog. Returns whether
+    /// they were appended.
+    fn read_ahead_until_backlogged(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {
+        while !self.append_to_backlog(bytes) {
+            if self.input.len() >= self.read_ahead_bytes {
+                return false;
+            }
+            let Poll::Ready(Ok(())) = self.poll_receive(cx) else { return false };
+        }
+        true
+    }
+
+    /// Appends bytes to the backlog if they fit, and returns whether they did.
+    fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
+        let Some(budget) = &self.backlog_budget else { return false };
+        let length = self.backlog_bytes() + bytes.len();
+        // A backlog needs a long pipeline of unparsed input, and must not outgrow that input.
+        if self.input.len() < length.max(ITERATION_BYTES_MAX) {
+            return false;
+        }
+
+        let backlog = self.backlog.get_or_insert_with(|| {
+            let reservation = budget.empty_reservation();
+            Box::new(ReplyBacklog { bytes: BytesMut::new(), reservation })
+        });
+
+        let needed = length as u64 * MEMORY_FACTOR;
+        let is_reserved = backlog.reservation.resize(backlog.reservation.bytes().max(needed));
+        if is_reserved {
+            backlog.bytes.extend_from_slice(bytes);
+        }
+        is_reserved
+    }
+
+    /// Sends as much of the backlog as the socket accepts without blocking.
+    pub(crate) fn send_backlog(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.backlog.is_some() {
+            let mut no_new_bytes: &[u8] = &[];
+            let _ = self.poll_write(cx, &mut no_new_bytes)?;
+        }
+        Ok(())
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.len())
+    }
+}
+
+fn poll_write_all(
+    stream: &mut ClientStream,
+    cx: &mut Context<'_>,
+    bytes: &mut impl Buf,
+) -> Poll<io::Result<()>> {
+    while bytes.has_remaining() {
+        match ready!(Pin::new(&mut *stream).poll_write(cx, bytes.chunk()))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => {
+                SENT_BYTES.fetch_add(written as u64, Ordering::Relaxed);
+                bytes.advance(written);
+            }
+        }
+    }
+    Poll::Ready(Ok(()))
 }

@@ -1,7 +1,7 @@
 //! Keeps a subscriber's replies in order with its messages, without delaying its next command.
 //!
 //! The reply to `PING` or `UNSUBSCRIBE` must follow the messages that were published before it, and
-//! those may not have reached the mailbox yet. Such a command adds a barrier, behind which all
+//! those may not have reached the mailbox yet. Such a command adds a *barrier*, behind which all
 //! further replies wait. A later `SUBSCRIBE` still takes effect at once.
 //!
 //! A barrier goes through these steps:
@@ -29,17 +29,17 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(crate) struct Barriers {
+pub(super) struct Barriers {
     waiting: VecDeque<Barrier>,
     /// The number of barriers whose replies have been sent.
-    pub(crate) passed: u64,
+    passed: u64,
 }
 
-pub(crate) struct Barrier {
+pub(super) struct Barrier {
     /// The subscriptions that end here.
-    pub(crate) ending: Vec<Arc<Subscription>>,
+    pub(super) ending: Vec<Arc<Subscription>>,
     /// The replies between this barrier and the next one.
-    pub(crate) replies: Vec<Reply>,
+    pub(super) replies: Vec<Reply>,
     bytes: usize,
     is_open: Arc<AtomicBool>,
     _task: AbortOnDropHandle<()>,
@@ -50,7 +50,7 @@ impl Barriers {
     /// all those for which `PUBLISH` has counted the ending subscriptions. If the store is
     /// unreachable, it opens without them. If they take longer than `DELIVERY_WAIT_MAX`, it also
     /// opens, but the mailbox fails because of the missed messages.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         node: Arc<RespNode>,
         mailbox: Arc<Mailbox>,
@@ -87,31 +87,40 @@ impl Barriers {
     }
 
     /// Queues a reply behind the last barrier, or returns it if there is none.
-    pub(crate) fn defer(&mut self, reply: Reply) -> Option<Reply> {
+    pub(super) fn defer(&mut self, reply: Reply) -> Option<Reply> {
         let Some(last) = self.waiting.back_mut() else { return Some(reply) };
         last.bytes += reply.memory_bytes();
         last.replies.push(reply);
         None
     }
 
-    pub(crate) fn pop_open(&mut self) -> Option<Barrier> {
+    pub(super) fn pop_open(&mut self) -> Option<Barrier> {
         self.waiting.pop_front_if(|first| first.is_open.load(Ordering::Acquire))
     }
 
-    pub(crate) fn ending(&self) -> impl Iterator<Item = &Arc<Subscription>> {
+    /// Records that the replies behind the first open barrier have been sent.
+    pub(super) const fn count_passed(&mut self) {
+        self.passed += 1;
+    }
+
+    pub(super) const fn passed(&self) -> u64 {
+        self.passed
+    }
+
+    pub(super) fn ending(&self) -> impl Iterator<Item = &Arc<Subscription>> {
         self.waiting.iter().flat_map(|barrier| &barrier.ending)
     }
 
     /// Returns the number of barriers that have ever been added.
-    pub(crate) fn added(&self) -> u64 {
+    pub(super) fn added(&self) -> u64 {
         self.passed + self.waiting.len() as u64
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.waiting.iter().map(|barrier| barrier.bytes).sum::<usize>() > DEFERRED_REPLIES_BYTES_MAX
     }
 }

@@ -1,5 +1,5 @@
-//! Decides where a run must end on a connection that tracks keys. A *run* is a group of pipelined
-//! commands that are executed together, and invalidations are sent only between runs.
+//! Decides where a run must end on a connection that tracks keys. Invalidations are sent only
+//! between runs.
 //!
 //! A client must get the invalidation for its own write before the reply to its next command, so a
 //! run ends after a write to a key that the client may have cached. Other writes still share a run,
@@ -10,7 +10,7 @@ use foldhash::HashSet;
 use kvstore_types::Key;
 
 use crate::{
-    connection::{request::RespRequest, state::RespConnection},
+    connection::{multi::MultiState, request::RespRequest},
     handler::{
         call::CommandCall,
         properties::{CommandFlag, CommandKind, ConnectionAction},
@@ -23,7 +23,7 @@ use crate::{
 
 /// The leading commands of a pipeline that may be executed without an invalidation between them.
 pub(super) struct RunLimit {
-    pub(crate) len: usize,
+    pub(super) len: usize,
     /// Whether one of them may write a key that the client has cached.
     pub(super) writes_cached_key: bool,
 }
@@ -39,55 +39,55 @@ struct CachedKeys<'a> {
     has_unknown_reads: bool,
 }
 
-impl RespConnection<'_> {
-    pub(super) fn limit_run(
-        &self,
-        id: TrackerId,
-        tracking: &TrackingSettings,
-        requests: &[RespRequest<'_>],
-    ) -> RunLimit {
-        let mut cached = CachedKeys {
-            tracker: &self.node.tracker,
-            id,
-            client: &self.client,
-            tracking,
-            read_keys: HashSet::default(),
-            has_unknown_reads: false,
-        };
-        let mut limit = RunLimit { len: 0, writes_cached_key: false };
+pub(super) fn limit_run(
+    tracker: &Tracker,
+    id: TrackerId,
+    client: &ClientSettings,
+    tracking: &TrackingSettings,
+    multi: &MultiState,
+    requests: &[RespRequest<'_>],
+) -> RunLimit {
+    let mut cached = CachedKeys {
+        tracker,
+        id,
+        client,
+        tracking,
+        read_keys: HashSet::default(),
+        has_unknown_reads: false,
+    };
+    let mut limit = RunLimit { len: 0, writes_cached_key: false };
 
-        // The commands that earlier runs have queued only matter if this run has their `EXEC`.
-        let mut earlier_queued = self.queue.as_ref().map_or(&[][..], |queue| &queue.calls);
-        let mut is_in_block = self.queue.is_some();
-        for request in requests {
-            limit.len += 1;
-            match request.action() {
-                Some(ConnectionAction::Multi) => is_in_block = true,
-                Some(ConnectionAction::Discard) => is_in_block = false,
-                Some(ConnectionAction::Exec) => {
-                    is_in_block = false;
-                    for call in std::mem::take(&mut earlier_queued) {
-                        limit.writes_cached_key |= cached.apply(call);
-                    }
+    // The commands that earlier runs have queued only matter if this run has their `EXEC`.
+    let mut earlier_queued = multi.queued_calls().unwrap_or_default();
+    let mut is_in_block = multi.is_in_block();
+    for request in requests {
+        limit.len += 1;
+        match request.action() {
+            Some(ConnectionAction::Multi) => is_in_block = true,
+            Some(ConnectionAction::Discard) => is_in_block = false,
+            Some(ConnectionAction::Exec) => {
+                is_in_block = false;
+                for call in std::mem::take(&mut earlier_queued) {
+                    limit.writes_cached_key |= cached.apply(call);
                 }
-                _ => {}
             }
-
-            let call = request.call();
-            if let Some(call) = &call {
-                limit.writes_cached_key |= cached.apply(call);
-            }
-
-            // `CLIENT CACHING` applies to one command or block.
-            let must_invalidate = limit.writes_cached_key && !tracking.options.skips_own_writes;
-            let is_last =
-                must_invalidate || tracking.is_exception || call.is_some_and(changes_connection);
-            if is_last && !is_in_block {
-                break;
-            }
+            _ => {}
         }
-        limit
+
+        let call = request.call();
+        if let Some(call) = &call {
+            limit.writes_cached_key |= cached.apply(call);
+        }
+
+        // `CLIENT CACHING` applies to one command or block.
+        let must_invalidate = limit.writes_cached_key && !tracking.options.skips_own_writes;
+        let is_last =
+            must_invalidate || tracking.is_exception || call.is_some_and(changes_connection);
+        if is_last && !is_in_block {
+            break;
+        }
     }
+    limit
 }
 
 /// Returns whether a command can change the database or the options that later commands use.

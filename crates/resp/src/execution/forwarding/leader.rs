@@ -1,5 +1,4 @@
 //! Runs the transactions that followers forward to this node while it is the leader.
-//! `forwarding.rs` is the follower's side.
 
 use std::{sync::Arc, time::Instant};
 
@@ -8,13 +7,14 @@ use kvstore_service::{ForwardTopic, ForwardedRequest, ResourceDemand};
 use kvstore_types::{ForwardId, keep_alive, limits::ITEM_OVERHEAD_BYTES};
 use tokio_util::sync::CancellationToken;
 
+use super::{request_codec::ForwardedPlan, script_lookup::lacks_script_of};
 use crate::{
     execution::{
+        RunContext,
         fallback::{
             Obstacle,
             TransactionOutcome::{self, Committed, Failed, NotApplied},
         },
-        forwarding::request_codec::ForwardedPlan,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -53,7 +53,7 @@ impl RespNode {
         let ForwardedPlan { caller, database, mut plan } = ForwardedPlan::decode(body).ok()?;
         plan.forward_id = id;
 
-        if plan.operations.calls().any(|call| self.lacks_script_of(call)) {
+        if plan.operations.calls().any(|call| lacks_script_of(&self.scripts, call)) {
             return Some(NotApplied(Obstacle::ScriptMissing));
         }
 
@@ -66,7 +66,10 @@ impl RespNode {
         let mut client = Arc::new(ClientSettings { database, ..placeholder });
 
         Some(match self.service.enter(&caller, demand) {
-            Ok(session) => self.transact(&session, &caller, &mut client, plan).await,
+            Ok(session) => {
+                let context = RunContext { node: self, session: &session, caller: &caller };
+                plan.execute_locally(context, &mut client).await
+            }
             Err(error) => error.into(),
         })
     }

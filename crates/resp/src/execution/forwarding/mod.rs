@@ -1,15 +1,15 @@
-//! Runs a client's transaction on the appropriate node.
+//! Sends a follower's transactions to the leader.
 //!
 //! A follower tries the steps that `placement.rs` lists, alternating between the leader and itself.
-//! It continues with the next step only if the last one has applied nothing. Any other node runs
-//! the transaction itself.
+//! It continues with the next step only if the last one has applied nothing. `leader.rs` runs the
+//! forwarded transactions, and the codecs encode the requests and the responses.
 
 mod error_codec;
 mod leader;
-pub(crate) mod placement;
+mod placement;
 mod receipt_limits;
 mod reply_codec;
-pub(crate) mod request_codec;
+mod request_codec;
 mod response_codec;
 mod script_lookup;
 
@@ -17,53 +17,55 @@ use std::{sync::Arc, time::Instant};
 
 use kvstore_service::{ForwardTopic, RejectionReason};
 
+use self::{
+    placement::{Affinity, PlacementStep, next_placement},
+    request_codec::encode_plan,
+    script_lookup::with_sources,
+};
+use super::{
+    RunContext,
+    fallback::{
+        Obstacle,
+        TransactionOutcome::{self, Committed, Failed, NotApplied},
+    },
+    operation::{Operation, Operations},
+    transaction::TransactionPlan,
+};
 use crate::{
     error::CommandError,
-    execution::{
-        executor::Executor,
-        fallback::{
-            Obstacle,
-            TransactionOutcome::{self, Committed, Failed, NotApplied},
-        },
-        forwarding::{
-            placement::{PlacementStep, next_placement},
-            request_codec::encode_plan,
-        },
-        operation::{Operation, Operations},
-        transaction_plan::TransactionPlan,
+    handler::{properties::CommandKind, run_state::CommandOrigin},
+    node::{
+        client::ClientSettings,
+        tracking::table::{KeyRead, Validity},
     },
-    handler::run_state::CommandOrigin,
 };
 
 /// The result of trying a transaction on one node.
-enum StepResult {
+pub(super) enum StepResult {
     Finished(TransactionOutcome),
     /// Nothing was applied, and the next step may succeed.
     TryNextStep,
 }
 
-impl Executor<'_> {
-    /// Runs a transaction on the appropriate node.
-    pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionOutcome {
-        plan.withdrawn.clone_from(&self.withdrawn);
-        if self.session.is_follower()
-            && let StepResult::Finished(outcome) =
-                Box::pin(self.transact_as_follower(&mut plan)).await
-        {
-            return outcome;
-        }
+/// Finds the node for one transaction of a follower's client.
+pub(super) struct Follower<'a> {
+    context: RunContext<'a>,
+    client: &'a mut Arc<ClientSettings>,
+}
 
-        self.node.transact(self.session, self.caller, &mut self.client, plan).await
+impl<'a> Follower<'a> {
+    pub(super) const fn new(context: RunContext<'a>, client: &'a mut Arc<ClientSettings>) -> Self {
+        Self { context, client }
     }
 
     /// Takes the placement steps before the last one, which is [`PlacementStep::Local`].
-    async fn transact_as_follower(&mut self, plan: &mut TransactionPlan) -> StepResult {
-        plan.deadline = Some(Instant::now() + self.session.limits().time.lock_wait);
-        let affinity = self.node.affinity(&plan.operations, &self.client);
+    pub(super) async fn place(mut self, plan: &mut TransactionPlan) -> StepResult {
+        plan.deadline = Some(Instant::now() + self.context.session.limits().time.lock_wait);
+        let affinity = Affinity::of(self.context.node, &plan.operations, self.client);
 
         let mut previous = None;
         loop {
-            let step = next_placement(self.session.is_follower(), affinity, previous);
+            let step = next_placement(self.context.session.is_follower(), affinity, previous);
             let result = match step {
                 PlacementStep::Leader => self.forward(plan, CommandOrigin::Follower).await,
                 PlacementStep::LocalOnce => self.try_locally(plan).await,
@@ -83,11 +85,11 @@ impl Executor<'_> {
     /// Runs the transaction on this node, and gives up at the first conflict.
     async fn try_locally(&mut self, plan: &TransactionPlan) -> StepResult {
         let plan = TransactionPlan { retries: 0, ..plan.clone() };
-        let outcome = self.node.transact(self.session, self.caller, &mut self.client, plan).await;
+        let outcome = plan.execute_locally(self.context, self.client).await;
         if matches!(outcome, NotApplied(Obstacle::Conflict)) {
             // `has_large_reads` makes the client's next transaction start on this node. Only a
             // commit on this node updates that hint, so it could otherwise stay set forever.
-            Arc::make_mut(&mut self.client).has_large_reads = false;
+            Arc::make_mut(self.client).has_large_reads = false;
             return StepResult::TryNextStep;
         }
         StepResult::Finished(outcome)
@@ -98,7 +100,8 @@ impl Executor<'_> {
         let mut response = self.ask_leader(&plan).await;
         // If the leader does not know a script's digest, send the script's source instead.
         if matches!(response, Ok(Some(NotApplied(Obstacle::ScriptMissing)))) {
-            let Some(with_sources) = self.node.with_sources(&plan.operations) else {
+            let Some(with_sources) = with_sources(&self.context.node.scripts, &plan.operations)
+            else {
                 return StepResult::TryNextStep;
             };
             plan.operations = with_sources;
@@ -128,9 +131,10 @@ impl Executor<'_> {
         &self,
         plan: &TransactionPlan,
     ) -> Result<Option<TransactionOutcome>, CommandError> {
-        let request = encode_plan(self.caller, self.client.database, plan);
+        let request = encode_plan(self.context.caller, self.client.database, plan);
         let topic = ForwardTopic::RedisCommands;
-        let Some(body) = self.session.forward(topic, request, &|| plan.is_withdrawn()).await?
+        let Some(body) =
+            self.context.session.forward(topic, request, &|| plan.is_withdrawn()).await?
         else {
             return Ok(None);
         };
@@ -141,7 +145,7 @@ impl Executor<'_> {
         if let Committed(results) = &mut response {
             // The transaction has been applied, so its replies are sent even if the memory budget
             // is exhausted.
-            let _ = results.meter.add(&self.node.reply_budget, body.len());
+            let _ = results.meter.add(&self.context.node.reply_budget, body.len());
         }
         Ok(Some(response))
     }
@@ -166,7 +170,34 @@ impl Executor<'_> {
         let database =
             calls.fold(self.client.database, |database, call| call.database_after(database));
         if database != self.client.database {
-            Arc::make_mut(&mut self.client).database = database;
+            Arc::make_mut(self.client).database = database;
+        }
+    }
+
+    /// Keeps a client-side cache correct after the leader has run its connection's reads. This node
+    /// does not learn their deadlines or a script's keys, so the client must not keep those replies.
+    fn invalidate_forwarded_reads(&self, operations: &[Operation]) {
+        let Some(id) = self.client.id_for_tracked_reads() else { return };
+        let mut table = self.context.node.tracker.table.lock();
+
+        let mut database = self.client.database;
+        for call in operations.iter().flat_map(Operation::calls) {
+            database = call.database_after(database);
+            if call.spec.kind == CommandKind::Script {
+                table.invalidate_whole_cache(id);
+            }
+            if !call.spec.is_cacheable() {
+                continue;
+            }
+
+            for name in call.spec.key_names(&call.arguments) {
+                if let Ok(key) = database.key(name) {
+                    table.track(
+                        id,
+                        KeyRead { key, name, revision: None, validity: Validity::Unknown },
+                    );
+                }
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Decides where a cluster node runs a transaction, as one function without side effects.
+//! Decides where a cluster node runs a transaction.
 //!
 //! A follower prefers the leader. There the transaction waits for the same key locks as the
 //! leader's own clients and shares their commits. On the follower it would nearly always conflict
@@ -14,6 +14,18 @@
 //! A transaction starts at the row that its [`Affinity`] names, and only moves down. A node that is
 //! not a follower goes straight to the last row. All rows share one deadline.
 
+use std::sync::atomic::Ordering;
+
+use super::script_lookup::script_of;
+use crate::{
+    execution::operation::Operation,
+    handler::{
+        call::CommandCall,
+        properties::{CommandFlag, CommandKind},
+    },
+    node::{client::ClientSettings, state::RespNode},
+};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PlacementStep {
     Leader,
@@ -25,12 +37,82 @@ pub(super) enum PlacementStep {
 /// The node that suits a transaction, as far as is known before it runs. If its commands differ,
 /// the variant that is declared last takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Affinity {
+pub(super) enum Affinity {
     Leader,
     /// This node, unless that causes a conflict.
     LocalFirst,
     /// This node, because a command depends on its state.
     Local,
+}
+
+impl Affinity {
+    /// Returns the node that suits a transaction. Affinities are ordered as `Leader`, `LocalFirst`
+    /// and `Local`, so taking the maximum lets a single call that prefers this node prevail.
+    pub(super) fn of(node: &RespNode, operations: &[Operation], client: &ClientSettings) -> Self {
+        let expects_large_reads = client.has_large_reads
+            && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
+        let prefers_this_node = expects_large_reads || is_tracked_locally(operations, client);
+        let mut affinity = if operations.iter().any(Operation::may_write) && !prefers_this_node {
+            Self::Leader
+        } else {
+            Self::LocalFirst
+        };
+
+        for operation in operations {
+            for call in operation.calls() {
+                affinity = affinity.max(Self::of_call(node, operation, call));
+            }
+        }
+        affinity
+    }
+
+    fn of_call(node: &RespNode, operation: &Operation, call: &CommandCall) -> Self {
+        let spec = call.spec;
+        if spec.has(CommandFlag::Publishes) {
+            return Self::LocalFirst;
+        }
+
+        // The effect of a queued `SELECT` depends on whether the `EXEC` succeeds.
+        let is_queued_select = spec.has(CommandFlag::Selects) && operation.is_exec();
+        if spec.has(CommandFlag::NodeLocal) || is_queued_select {
+            return Self::Local;
+        }
+
+        match spec.kind {
+            CommandKind::Session | CommandKind::Listing => Self::Local,
+            CommandKind::Script if spec.has(CommandFlag::CallsFunction) => {
+                Self::of_function(node, call)
+            }
+            CommandKind::Script => match script_of(&node.scripts, call) {
+                // The script's last run called a command that depends on this node.
+                Some(script) if script.hints.uses_node.load(Ordering::Relaxed) => Self::LocalFirst,
+                Some(_) => Self::Leader,
+                // The command must also add the script to this node's cache.
+                None => Self::LocalFirst,
+            },
+            _ => Self::Leader,
+        }
+    }
+
+    fn of_function(node: &RespNode, call: &CommandCall) -> Self {
+        let catalog = node.functions.latest();
+        match call.arguments.first().and_then(|name| catalog.function(name)) {
+            Some(function) if function.hints.uses_node.load(Ordering::Relaxed) => Self::LocalFirst,
+            // The leader reads the stored libraries itself, so this node need not know the function.
+            _ => Self::Leader,
+        }
+    }
+}
+
+/// Returns whether the client's tracking needs facts that only a transaction on this node reports.
+fn is_tracked_locally(operations: &[Operation], client: &ClientSettings) -> bool {
+    if client.skips_own_writes() {
+        return true;
+    }
+
+    let mut specs = operations.iter().flat_map(Operation::calls).map(|call| call.spec);
+    client.tracks_reads()
+        && specs.any(|spec| spec.is_cacheable() || spec.kind == CommandKind::Script)
 }
 
 /// Returns the step that follows `previous`, which has applied nothing.

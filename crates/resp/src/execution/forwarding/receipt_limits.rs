@@ -6,7 +6,7 @@
 //! soon as the receipt is full.
 
 use crate::{
-    execution::{fallback::Obstacle, transaction_plan::TransactionPlan},
+    execution::{fallback::Obstacle, transaction::TransactionPlan},
     handler::{
         command::CommandContext,
         run_state::{CommandOrigin, RunState},

@@ -22,7 +22,7 @@ use crate::{
     execution::{
         forwarding::reply_codec::{INVALID, put_list, take_list},
         operation::{Operation, Operations},
-        transaction_plan::TransactionPlan,
+        transaction::TransactionPlan,
     },
     handler::{call::CommandCall, run_state::CommandOrigin},
 };

@@ -1,9 +1,8 @@
 //! Runs operations that do not write, for the executor.
 //!
-//! The values of the operations' keys are loaded into one *view*. The operations then run in
-//! *slices*, whose replies fill about one socket buffer each. A slice normally runs on the async
-//! worker. A slow one, such as a listing, runs on a separate thread, so that it does not delay
-//! other connections.
+//! The values of the operations' keys are loaded into one view. The operations then run in
+//! [slices](ReadSlice). A slice normally runs on the async worker. A slow one, such as a listing,
+//! runs on a separate thread, so that it does not delay other connections.
 
 mod slice;
 
@@ -15,16 +14,14 @@ use kvstore_service::{
 use kvstore_types::Consistency;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::slice::{ReadSlice, SliceOutput, may_succeed_alone};
+use super::{
+    RunContext,
+    disconnect::{Abandonment, DisconnectCheck, IGNORE_DISCONNECT},
+};
 use crate::{
     commands::KeyCounts,
     error::{ABANDONED, CommandError},
-    execution::{
-        disconnect::{DisconnectCheck, IGNORE_DISCONNECT},
-        executor::Executor,
-        known_failures::KnownFailures,
-        operation::{CommandResults, Operations},
-        reads::slice::{ReadSlice, SliceOutput, may_succeed_alone},
-    },
     handler::{
         call::CommandCall,
         memory_meter::MemoryMeter,
@@ -34,50 +31,68 @@ use crate::{
     node::state::RespNode,
 };
 
-impl Executor<'_> {
-    /// Runs the first slice of the operations, and schedules the others. `failures` holds the
-    /// errors of earlier attempts. An operation that one of them affects gets that error instead of
-    /// running.
-    pub(super) async fn read_slice(
+/// Keeps the values that a read has loaded, for its later slices. They stay reserved while their
+/// replies are sent.
+#[derive(Default)]
+pub(super) struct Reader {
+    view: Option<TransactionView>,
+}
+
+impl Reader {
+    pub(super) const fn has_values(&self) -> bool {
+        self.view.is_some()
+    }
+
+    #[inline]
+    pub(super) fn release_values(&mut self) {
+        if self.view.is_some() {
+            self.view = None;
+        }
+    }
+
+    /// Runs a slice on the async worker if possible, and otherwise on a thread.
+    pub(super) async fn read(
         &mut self,
-        operations: &Operations,
-        failures: &KnownFailures,
-        is_disconnected: DisconnectCheck<'_>,
-    ) -> Result<CommandResults, CommandError> {
-        let arguments: usize =
-            failures.remaining_calls(operations).map(|call| call.arguments.len()).sum();
+        context: RunContext<'_>,
+        slice: ReadSlice<'_>,
+        abandonment: &mut Abandonment,
+        mut is_disconnected: DisconnectCheck<'_>,
+    ) -> Result<SliceOutput, CommandError> {
+        let arguments: usize = slice.remaining_calls().map(|call| call.arguments.len()).sum();
         let mut arguments_meter = MemoryMeter::default();
-        arguments_meter.add(&self.node.reply_budget, arguments * ARGUMENT_BYTES)?;
+        arguments_meter.add(&context.node.reply_budget, arguments * ARGUMENT_BYTES)?;
 
-        // A view that already exists was loaded for an earlier slice, and so for other operations.
-        let is_view_shared = operations.len() > 1 || self.view.is_some();
         if self.view.is_none() {
-            self.load_view(operations, failures).await?;
+            self.load_view(context, &slice).await?;
         }
+        let view = self.view.as_mut().ok_or(ABANDONED)?;
 
-        let SliceOutput { mut results, client } =
-            self.run_slice(operations, failures, is_disconnected).await?;
-        self.client = client;
+        let obstacle = match pool_for(slice.remaining_calls(), view) {
+            Some(pool) => ReadObstacle::NeedsThread(pool),
+            None => match context.session.read_inline(view, |view| slice.run(view, None)).await? {
+                InlineRead::Finished(output) => return Ok(output),
+                InlineRead::Unfinished(obstacle) => {
+                    // A client that has stopped sending may still expect replies, so only the reads
+                    // that are known to be slow are stopped for it.
+                    is_disconnected = IGNORE_DISCONNECT;
+                    obstacle
+                }
+            },
+        };
 
-        // The other values in the view may have used up the resources of the last operation.
-        let is_last_starved =
-            matches!(results.results.last(), Some(Err(error)) if may_succeed_alone(error));
-        if is_view_shared && is_last_starved {
-            results.results.pop();
-            self.repeat_read_alone(results.results.len(), operations, failures);
-        } else {
-            self.continue_read_at(results.results.len(), operations, failures);
-        }
-        Ok(results)
+        let on_thread = self.run_on_thread(context, &slice, obstacle);
+        Box::pin(abandonment.while_connected(is_disconnected, on_thread)).await
     }
 
     /// Reads the keys of the operations into a new view.
     async fn load_view(
         &mut self,
-        operations: &Operations,
-        failures: &KnownFailures,
+        context: RunContext<'_>,
+        slice: &ReadSlice<'_>,
     ) -> Result<(), CommandError> {
-        let Self { node, session, caller, client, view, .. } = self;
+        let RunContext { node, session, caller } = context;
+        let ReadSlice { client, operations, failures, .. } = *slice;
+
         let single = operations.single_call();
         if single.is_some_and(|call| needs_key_estimate(node, caller, call)) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
@@ -88,56 +103,28 @@ impl Executor<'_> {
         let keys =
             operations.keys(client.database, |operation| failures.error_for(operation).is_none());
 
-        let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
+        let view = self.view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
         // The keys of a single command may be read separately if one snapshot cannot hold them.
         let may_split = single.is_some();
         Ok(session.load_view(view, keys, consistency, may_split).await?)
     }
 
-    /// Runs a slice on the async worker if possible, and otherwise on a thread.
-    async fn run_slice(
-        &mut self,
-        operations: &Operations,
-        failures: &KnownFailures,
-        is_disconnected: DisconnectCheck<'_>,
-    ) -> Result<SliceOutput, CommandError> {
-        let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
-        if let Some(pool) = pool_for(failures.remaining_calls(operations), view) {
-            let obstacle = ReadObstacle::NeedsThread(pool);
-            return Box::pin(self.run_on_thread(operations, failures, obstacle, is_disconnected))
-                .await;
-        }
-
-        let slice = ReadSlice { node, client, operations, failures };
-        let attempt = self.session.read_inline(view, |view| slice.run(view, None)).await?;
-        match attempt {
-            InlineRead::Finished(output) => Ok(output),
-            // A client that has stopped sending may still expect replies, so only the reads above,
-            // which are known to be slow, are stopped for it.
-            InlineRead::Unfinished(obstacle) => {
-                Box::pin(self.run_on_thread(operations, failures, obstacle, IGNORE_DISCONNECT))
-                    .await
-            }
-        }
-    }
-
     /// Runs a slice on a thread, which needs its own copy of the inputs.
     async fn run_on_thread(
         &mut self,
-        operations: &Operations,
-        failures: &KnownFailures,
+        context: RunContext<'_>,
+        slice: &ReadSlice<'_>,
         obstacle: ReadObstacle,
-        is_disconnected: DisconnectCheck<'_>,
     ) -> Result<SliceOutput, CommandError> {
         let view = Box::new(self.view.take().ok_or(ABANDONED)?);
-        let node = Arc::clone(self.node);
-        let client = Arc::clone(&self.client);
-        let operations = operations.clone();
-        let failures = failures.clone();
+        let node = Arc::clone(context.node);
+        let client = Arc::clone(slice.client);
+        let operations = slice.operations.clone();
+        let failures = slice.failures.clone();
 
         let abandoned = CancellationToken::new();
         let _stop_on_drop = abandoned.clone().drop_guard();
-        let read = self.session.finish_read(view, obstacle, move |view| {
+        let read = context.session.finish_read(view, obstacle, move |view| {
             let slice = ReadSlice {
                 node: &node,
                 client: &client,
@@ -147,7 +134,7 @@ impl Executor<'_> {
             slice.run(view, Some(&abandoned))
         });
 
-        let (output, view) = self.while_connected(is_disconnected, read).await?;
+        let (output, view) = read.await?;
         self.view = view.map(|view| *view);
         Ok(output)
     }

@@ -1,8 +1,4 @@
-//! Runs one *slice* of a read for `reads.rs`. A slice consists of as many leading operations as
-//! fill about one socket buffer with replies, or as fit into a short time.
-//!
-//! The *view* holds the values that were loaded for the operations' keys. A *paged* collection is
-//! one whose elements are stored apart from its key, so a command that uses it must read more data.
+//! Runs one slice of a read.
 
 use std::{
     sync::Arc,
@@ -19,7 +15,7 @@ use crate::{
     error::CommandError,
     execution::{
         known_failures::KnownFailures,
-        operation::{CommandResults, Operation},
+        operation::{CommandResults, Operation, Operations},
         prefetch::prefetch_members,
     },
     handler::{
@@ -35,24 +31,30 @@ use crate::{
     node::{client::ClientSettings, state::RespNode},
 };
 
-/// One slice with everything that it needs to run, either inline or on a thread.
-pub(super) struct ReadSlice<'a> {
-    pub(crate) node: &'a RespNode,
-    pub(crate) client: &'a Arc<ClientSettings>,
-    pub(crate) operations: &'a [Operation],
+/// A *slice* consists of as many leading operations of a read as fill about one socket buffer with
+/// replies, or as fit into a short time.
+pub(in crate::execution) struct ReadSlice<'a> {
+    pub(in crate::execution) node: &'a RespNode,
+    pub(in crate::execution) client: &'a Arc<ClientSettings>,
+    pub(in crate::execution) operations: &'a Operations,
     /// Earlier failures of the store, which the affected operations return instead of running.
-    pub(crate) failures: &'a KnownFailures,
+    pub(in crate::execution) failures: &'a KnownFailures,
 }
 
-pub(super) struct SliceOutput {
-    pub(crate) results: CommandResults,
+pub(in crate::execution) struct SliceOutput {
+    pub(in crate::execution) results: CommandResults,
     /// The client's settings afterwards, which a command such as `SELECT` changes.
-    pub(crate) client: Arc<ClientSettings>,
+    pub(in crate::execution) client: Arc<ClientSettings>,
 }
 
 impl ReadSlice<'_> {
+    /// Returns the commands that have not failed yet.
+    pub(super) fn remaining_calls(&self) -> impl Iterator<Item = &CommandCall> {
+        self.failures.remaining_calls(self.operations)
+    }
+
     /// Runs at least one operation. `abandoned` lets the connection stop a slice on another thread.
-    pub(crate) fn run(
+    pub(super) fn run(
         &self,
         view: &mut TransactionView,
         abandoned: Option<&CancellationToken>,
@@ -147,7 +149,7 @@ fn must_end_slice(context: &CommandContext<'_>, time_slice: &mut TimeSlice) -> b
 }
 
 /// Returns whether an operation may have failed only because others use the same resources.
-pub(super) fn may_succeed_alone(error: &CommandError) -> bool {
+pub(in crate::execution) fn may_succeed_alone(error: &CommandError) -> bool {
     error.is_resource_exhaustion() && !error.is_timeout()
 }
 

@@ -1,25 +1,26 @@
 //! Removes keys or elements in several transactions, if there are too many for one. Such a removal
-//! is not atomic. `writes.rs` decides when it is needed.
+//! is not atomic. The executor decides when it is needed.
 
-pub(crate) mod bulk_delete;
+mod bulk_delete;
 mod flush_task;
 
 use std::sync::Arc;
 
 use kvstore_service::RejectionReason;
 
+use self::{bulk_delete::delete_all, flush_task::flush};
+use super::{
+    RunContext,
+    disconnect::{Abandonment, DisconnectCheck},
+    fallback::TransactionOutcome,
+    operation::{CommandResults, Operations},
+    transaction::TransactionPlan,
+};
 use crate::{
     error::CommandError,
-    execution::{
-        disconnect::DisconnectCheck,
-        executor::Executor,
-        fallback::TransactionOutcome,
-        operation::{CommandResults, Operations},
-        removals::{bulk_delete::delete_all, flush_task::flush},
-        transaction_plan::TransactionPlan,
-    },
     handler::{call::CommandCall, command::CommandResult, properties::CommandFlag},
     limits::RETRIES_MAX,
+    node::client::ClientSettings,
     protocol::reply::Reply,
 };
 
@@ -31,63 +32,64 @@ const FLUSH_CONTINUES: CommandError = CommandError::text(
     "UNKNOWN the client has closed the connection, so the flush continues in the background",
 );
 
-impl Executor<'_> {
-    /// Runs a `DEL` of many keys, a `FLUSHDB` or a `FLUSHALL`.
-    pub(super) async fn delete_in_batches(
-        &mut self,
-        call: &CommandCall,
-        is_disconnected: DisconnectCheck<'_>,
-    ) -> CommandResult {
-        let session = self.session;
-        let caller = self.caller;
-        let client = Arc::clone(&self.client);
-        if call.spec.has(CommandFlag::Deletes) {
-            return delete_all(session, caller, &client, call).await;
-        }
-
-        call.spec.check_flush(&self.client)?;
-        let flushing = flush(self.node, caller, &client, call);
-        let result = self.while_connected(is_disconnected, flushing).await;
-        if self.is_abandoned { Err(FLUSH_CONTINUES) } else { result }
+/// Runs a `DEL` of many keys, a `FLUSHDB` or a `FLUSHALL`.
+pub(super) async fn delete_in_batches(
+    RunContext { node, session, caller }: RunContext<'_>,
+    client: &Arc<ClientSettings>,
+    call: &CommandCall,
+    abandonment: &mut Abandonment,
+    is_disconnected: DisconnectCheck<'_>,
+) -> CommandResult {
+    if call.spec.has(CommandFlag::Deletes) {
+        return delete_all(session, caller, client, call).await;
     }
 
-    /// Repeats a command such as `LTRIM` until it has removed its whole range of elements.
-    pub(super) async fn remove_in_batches(&mut self, operations: &Operations) -> CommandResult {
-        let mut call = operations.single_call().ok_or(NOT_A_SINGLE_COMMAND)?.clone();
-        let mut removed = 0;
-        let mut has_begun = false;
+    call.spec.check_flush(client)?;
+    let flushing = flush(node, caller, client, call);
+    let result = abandonment.while_connected(is_disconnected, flushing).await;
+    if abandonment.has_happened() { Err(FLUSH_CONTINUES) } else { result }
+}
 
-        let error = loop {
-            let plan = TransactionPlan {
-                is_removal_batch: true,
-                ..TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX)
-            };
-            match self.transact(plan).await {
-                TransactionOutcome::Committed(done) => match add_removed(&mut removed, done) {
-                    Ok(reply) => return Ok(reply),
-                    Err(error) => break error,
-                },
-                TransactionOutcome::PartlyRemoved(done, indexes) => {
-                    if let Err(error) = add_removed(&mut removed, done) {
-                        break error;
-                    }
-                    // A removal shifts the remaining elements, so a range of indexes must be
-                    // adjusted for the next batch.
-                    if let Some(indexes) = indexes {
-                        replace_indexes(&mut call, indexes);
-                    }
-                    has_begun = true;
-                }
-                TransactionOutcome::NotApplied(_) => break RejectionReason::Contention.into(),
-                TransactionOutcome::Failed(error) => break error,
-            }
+/// Repeats a command such as `LTRIM` until it has removed its whole range of elements.
+pub(super) async fn remove_in_batches(
+    context: RunContext<'_>,
+    client: &mut Arc<ClientSettings>,
+    operations: &Operations,
+) -> CommandResult {
+    let mut call = operations.single_call().ok_or(NOT_A_SINGLE_COMMAND)?.clone();
+    let mut removed = 0;
+    let mut has_begun = false;
+
+    let error = loop {
+        let plan = TransactionPlan {
+            is_removal_batch: true,
+            ..TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX)
         };
-
-        if !has_begun {
-            return Err(error);
+        match plan.execute(context, client).await {
+            TransactionOutcome::Committed(done) => match add_removed(&mut removed, done) {
+                Ok(reply) => return Ok(reply),
+                Err(error) => break error,
+            },
+            TransactionOutcome::PartlyRemoved(done, indexes) => {
+                if let Err(error) = add_removed(&mut removed, done) {
+                    break error;
+                }
+                // A removal shifts the remaining elements, so a range of indexes must be
+                // adjusted for the next batch.
+                if let Some(indexes) = indexes {
+                    replace_indexes(&mut call, indexes);
+                }
+                has_begun = true;
+            }
+            TransactionOutcome::NotApplied(_) => break RejectionReason::Contention.into(),
+            TransactionOutcome::Failed(error) => break error,
         }
-        Err(format!("UNKNOWN only part of the range was removed: {}", error.into_text()).into())
+    };
+
+    if !has_begun {
+        return Err(error);
     }
+    Err(format!("UNKNOWN only part of the range was removed: {}", error.into_text()).into())
 }
 
 /// Adds the elements that a batch has removed to `total`, and returns the reply for all batches.

@@ -1,81 +1,113 @@
 //! Formats a connection's commands as the lines of `MONITOR`, and sends the queued lines to a
 //! connection that monitors.
 
-use std::{io, net::SocketAddr, sync::atomic::Ordering};
+use std::{
+    future::pending,
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use kvstore_net::DropReason;
+use kvstore_service::{Caller, Session};
 
+use super::{multi::MultiState, request::RespRequest, socket::RespSocket};
 use crate::{
-    connection::{request::RespRequest, state::RespConnection},
     data::databases::DatabaseNumber,
     handler::{
         call::CommandCall,
+        command::CommandResult,
         properties::{CommandFlag, CommandKind, ConnectionAction},
     },
     limits::{ITERATION_COMMANDS_MAX, MONITOR_ARGUMENT_BYTES_MAX, MONITOR_LINE_BYTES_MAX},
     node::{
         channels::{SubscriptionKind, parse_channel},
+        client::ClientSettings,
         metrics::OUTPUT_LIMIT_DISCONNECTS,
-        monitors::MonitorSender,
+        monitors::{MonitorReceiver, MonitorSender},
         state::RespNode,
     },
-    protocol::reply::Reply,
+    protocol::reply::{Reply, RespVersion},
 };
 
 /// A monitor's last reply if it has missed a line.
 const TOO_SLOW: &str = "ERR commands arrived faster than this monitor read them, so the server \
     closes the connection; send MONITOR again on a new connection";
 
-impl RespConnection<'_> {
-    /// Shows commands that are about to run to the node's monitors.
-    #[inline]
-    pub(crate) fn show_to_monitors(&self, requests: &[RespRequest<'_>], database: DatabaseNumber) {
-        if self.node.monitors.is_active() {
-            self.queue_monitor_lines(requests, database);
-        }
+/// The queue of lines for a connection, which exists once its client has sent `MONITOR`.
+#[derive(Default)]
+pub(super) struct Monitor(Option<Box<MonitorReceiver>>);
+
+impl Monitor {
+    pub(super) const fn is_active(&self) -> bool {
+        self.0.is_some()
     }
 
-    /// Sends a line that was taken from the queue. `None` means that a line was missed.
-    pub(crate) async fn send_monitor_line(&mut self, line: Option<Bytes>) -> io::Result<()> {
-        if line.is_none() {
-            OUTPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
-            self.socket.report_drop(DropReason::MonitorBacklog);
-            self.is_closing = true;
+    pub(super) fn start(
+        &mut self,
+        node: &RespNode,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+    ) -> CommandResult {
+        if self.0.is_none() {
+            let receiver = node.monitors.add(session, caller, &node.shares.messages)?;
+            self.0 = Some(Box::new(receiver));
         }
+        Ok(Reply::OK)
+    }
 
-        let reply = line.map_or(Reply::Error(TOO_SLOW.into()), Reply::Status);
-        self.socket.send(reply, self.client.version).await
+    /// Waits for the next line, and returns `None` if a line was missed. Fails with
+    /// `PermissionDenied` if the caller's token is revoked.
+    pub(super) async fn next_line(&mut self) -> io::Result<Option<Bytes>> {
+        let Some(receiver) = &mut self.0 else { return pending().await };
+        let line = receiver.caller.revocation().run_until_cancelled_owned(receiver.lines.recv());
+        line.await.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
     }
 
     /// Sends a limited number of lines, so that the connection's commands are not starved.
-    pub(crate) async fn send_monitor_lines(&mut self) -> io::Result<()> {
+    pub(super) async fn send_queued_lines(
+        &mut self,
+        socket: &mut RespSocket,
+        version: RespVersion,
+    ) -> io::Result<()> {
+        let Some(receiver) = &mut self.0 else { return Ok(()) };
         for _ in 0..ITERATION_COMMANDS_MAX {
-            let Some(monitor) = &mut self.monitor else { break };
-            let Ok(line) = monitor.lines.try_recv() else { break };
-            self.send_monitor_line(Some(line)).await?;
+            let Ok(line) = receiver.lines.try_recv() else { break };
+            socket.send(Reply::Status(line), version).await?;
         }
         Ok(())
     }
+}
 
-    #[cold]
-    fn queue_monitor_lines(&self, requests: &[RespRequest<'_>], database: DatabaseNumber) {
-        let mut show = monitor_writer(self.node, self.client.peer, database);
-        for request in requests {
-            let Some(call) = request.call() else { continue };
+/// Reports that a monitor is closed because it has missed a line, and returns its last reply.
+pub(super) fn report_missed_line(socket: &RespSocket) -> Reply {
+    OUTPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
+    socket.report_drop(DropReason::MonitorBacklog);
+    Reply::Error(TOO_SLOW.into())
+}
 
-            // As in Redis, the commands of a transaction appear when it runs.
-            if request.action() == Some(ConnectionAction::Exec)
-                && let Some(queue) = &self.queue
-                && !queue.is_aborted
-            {
-                for queued in &queue.calls {
-                    show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
-                }
+/// Shows commands that are about to run in `database` to the node's monitors.
+#[cold]
+pub(super) fn show_requests(
+    node: &RespNode,
+    client: &ClientSettings,
+    multi: &MultiState,
+    requests: &[RespRequest<'_>],
+    database: DatabaseNumber,
+) {
+    let mut show = monitor_writer(node, client.peer, database);
+    for request in requests {
+        let Some(call) = request.call() else { continue };
+
+        // As in Redis, the commands of a transaction appear when it runs.
+        if request.action() == Some(ConnectionAction::Exec) {
+            for queued in multi.queued_calls().unwrap_or_default() {
+                show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
             }
-
-            show(request.argument(0), &call);
         }
+
+        show(request.argument(0), &call);
     }
 }
 
