@@ -48,7 +48,7 @@ pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
 /// The maximum number of declared keys in a bundle of transactions that commit together. A single
 /// transaction may exceed it.
-pub(crate) const BUNDLE_KEYS_MAX: usize = 2_000;
+pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
 /// The maximum total cost of a bundle that combines unrelated transactions. The cost of a
 /// transaction is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is
 /// greater. Such a bundle is small enough to run on an async worker if its values are small.

@@ -131,9 +131,9 @@ pub(crate) use self::{
     idle_rounds::{IdleRounds, RoundSummary},
     listed_documents::FieldTtlListing,
     page_cache::{
+        PageCache,
         committed_pages::{CheckedPages, CommittedPages},
-        shared_pages::{HeadState, SharedPages, UnsharedPages},
-        split_heads::SplitHeads,
+        shared_pages::{HeadState, SharedPages},
     },
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,

@@ -1,4 +1,4 @@
-//! Tests the series of bundles on busy keys, one commit at a time.
+//! Tests the series of groups on busy keys, one commit at a time.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
-    next_step::JobMode,
     test_store::{SteppedStore, SteppedWrite, StoreKind},
+    transaction::SchedulingMode,
     *,
 };
 use crate::{Caller, Collection, Service, ServiceLimits, collections::is_part};
 
-type JobHandle = JoinHandle<Option<usize>>;
+type TransactionHandle = JoinHandle<Option<usize>>;
 
 struct BusyFixture {
     store: Arc<SteppedStore>,
@@ -61,14 +61,14 @@ fn service(store: Arc<dyn kvstore_storage::Store>) -> Service {
     Service::new(store, Budget::default(), limits)
 }
 
-/// Returns the keys of a write, and the number of its jobs.
+/// Returns the keys of a write, and the number of its transactions.
 fn summary(write: &SteppedWrite) -> String {
     let keys = write.batch.items().iter().map(|item| item.key.as_str());
     format!("{}: {}", Vec::from_iter(keys).join(" "), write.batch.request_count())
 }
 
-async fn results(jobs: impl IntoIterator<Item = JobHandle>) -> Vec<Option<usize>> {
-    join_all(jobs).await.into_iter().map(Result::unwrap).collect()
+async fn results(transactions: impl IntoIterator<Item = TransactionHandle>) -> Vec<Option<usize>> {
+    join_all(transactions).await.into_iter().map(Result::unwrap).collect()
 }
 
 impl BusyFixture {
@@ -77,32 +77,32 @@ impl BusyFixture {
         Self { transactions: TransactionManager::new(service(store.clone())), store, writes }
     }
 
-    /// Submits a job, and returns once it is queued. It declares all the keys and uses the first one.
+    /// Submits a transaction, and returns once it is queued. It declares all the keys and uses the first one.
     async fn submit(
         &self,
         names: &str,
-        mode: JobMode,
+        mode: SchedulingMode,
         body: fn(&mut TransactionView, &Key) -> Result<usize, ViewError>,
-    ) -> JobHandle {
+    ) -> TransactionHandle {
         let keys = Vec::from_iter(names.split(' ').map(key));
         let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), keys.clone());
         let (transactions, (queued, is_queued)) =
             (self.transactions.clone(), tokio::sync::oneshot::channel());
-        let job = tokio::spawn(async move {
+        let transaction = tokio::spawn(async move {
             let result = transactions.run(spec, mode, move |view| body(view, &keys[0]));
             queued.send(()).unwrap();
             result.await.ok().map(|result| result.unwrap().unwrap())
         });
         is_queued.await.unwrap();
-        job
+        transaction
     }
 
-    async fn append_to_each(&self, names: &[&str]) -> Vec<JobHandle> {
-        let mut jobs = Vec::new();
+    async fn append_to_each(&self, names: &[&str]) -> Vec<TransactionHandle> {
+        let mut transactions = Vec::new();
         for name in names {
-            jobs.push(self.submit(name, JobMode::Quick, append).await);
+            transactions.push(self.submit(name, SchedulingMode::Quick, append).await);
         }
-        jobs
+        transactions
     }
 
     async fn next_write(&mut self) -> SteppedWrite {
@@ -114,20 +114,20 @@ impl BusyFixture {
         write.outcome.send(outcome).unwrap();
     }
 
-    /// Returns the write of a job that holds these keys and appends to `first`.
+    /// Returns the write of a transaction that holds these keys and appends to `first`.
     async fn hold_keys(&mut self, names: &str) -> SteppedWrite {
-        drop(self.submit(&format!("first {names}"), JobMode::Quick, append).await);
+        drop(self.submit(&format!("first {names}"), SchedulingMode::Quick, append).await);
         self.next_write().await
     }
 
-    /// Returns the write of a job that has waited for the key `a`.
+    /// Returns the write of a transaction that has waited for the key `a`.
     async fn make_busy(
         &mut self,
         body: fn(&mut TransactionView, &Key) -> Result<usize, ViewError>,
     ) -> SteppedWrite {
         let first = self.hold_keys("a").await;
         assert!(!first.batch.has_successor(), "the store must not wait for a single client");
-        drop(self.submit("a", JobMode::Quick, body).await);
+        drop(self.submit("a", SchedulingMode::Quick, body).await);
         self.commit(first).await;
         self.next_write().await
     }
@@ -138,18 +138,18 @@ impl BusyFixture {
 }
 
 #[tokio::test]
-async fn only_short_jobs_share_a_bundle_with_other_keys() {
+async fn only_short_transactions_share_a_group_with_other_keys() {
     for (mode, expected) in [
-        (JobMode::Quick, &["a b c: 4"][..]),
-        (JobMode::Trial, &["a b c: 4"]),
-        (JobMode::Thread, &["a c: 2", "b: 2"]),
-        (JobMode::Alone, &["a c: 2", "b: 1", "b: 1"]),
+        (SchedulingMode::Quick, &["a b c: 4"][..]),
+        (SchedulingMode::Trial, &["a b c: 4"]),
+        (SchedulingMode::Thread, &["a c: 2", "b: 2"]),
+        (SchedulingMode::Alone, &["a c: 2", "b: 1", "b: 1"]),
     ] {
         let mut fixture = BusyFixture::new(StoreKind::Local);
         let first = fixture.hold_keys("a b c").await;
-        let mut jobs = fixture.append_to_each(&["a"]).await;
-        jobs.push(fixture.submit("b", mode, append).await);
-        jobs.extend(fixture.append_to_each(&["c", "b"]).await);
+        let mut transactions = fixture.append_to_each(&["a"]).await;
+        transactions.push(fixture.submit("b", mode, append).await);
+        transactions.extend(fixture.append_to_each(&["c", "b"]).await);
         fixture.commit(first).await;
         let mut writes = Vec::new();
         for _ in expected {
@@ -159,41 +159,41 @@ async fn only_short_jobs_share_a_bundle_with_other_keys() {
         }
         writes.sort();
         assert_eq!(writes, expected, "{mode:?}");
-        assert_eq!(results(jobs).await, [1, 1, 1, 2].map(Some), "{mode:?}");
+        assert_eq!(results(transactions).await, [1, 1, 1, 2].map(Some), "{mode:?}");
     }
 }
 
 #[tokio::test]
 async fn store_waits_only_for_a_short_successor() {
     for (mode, is_awaited) in [
-        (JobMode::Quick, true),
-        (JobMode::Trial, true),
-        (JobMode::Thread, false),
-        (JobMode::Alone, false),
+        (SchedulingMode::Quick, true),
+        (SchedulingMode::Trial, true),
+        (SchedulingMode::Thread, false),
+        (SchedulingMode::Alone, false),
     ] {
         let mut fixture = BusyFixture::new(StoreKind::Local);
         let busy = fixture.make_busy(append).await;
         assert!(busy.batch.has_successor());
-        let job = fixture.submit("a", mode, append).await;
+        let transaction = fixture.submit("a", mode, append).await;
         fixture.commit(busy).await;
         let successor = fixture.next_write().await;
         assert_eq!(successor.had_hold, is_awaited, "{mode:?}");
         fixture.commit(successor).await;
-        assert_eq!(job.await.unwrap(), Some(2));
+        assert_eq!(transaction.await.unwrap(), Some(2));
     }
 }
 
 #[tokio::test]
-async fn combined_bundle_splits_into_its_original_bundles() {
+async fn combined_group_splits_into_its_original_groups() {
     let errors = [RejectionReason::MemoryFull.into(), StoreError::Corrupt("one key".into())];
     for error in errors.map(Some).into_iter().chain([None]) {
         let mut fixture = BusyFixture::new(StoreKind::Local);
         let first = fixture.hold_keys("a b c").await;
-        let mut jobs = fixture.append_to_each(&["a", "b", "c", "a", "b c"]).await;
+        let mut transactions = fixture.append_to_each(&["a", "b", "c", "a", "b c"]).await;
         fixture.commit(first).await;
         let combined = fixture.next_write().await;
         assert_eq!(summary(&combined), "a b c: 5");
-        jobs.extend(fixture.append_to_each(&["a"]).await);
+        transactions.extend(fixture.append_to_each(&["a"]).await);
         let before = usize::from(error.is_none());
         if let Some(error) = error {
             combined.outcome.send(Err(error)).unwrap();
@@ -214,7 +214,10 @@ async fn combined_bundle_splits_into_its_original_bundles() {
         }
         let later = fixture.next_write().await;
         fixture.commit(later).await;
-        assert_eq!(results(jobs).await, [before + 1, 1, 1, before + 2, 2, before + 3].map(Some));
+        assert_eq!(
+            results(transactions).await,
+            [before + 1, 1, 1, before + 2, 2, before + 3].map(Some)
+        );
     }
 }
 
@@ -222,12 +225,16 @@ async fn combined_bundle_splits_into_its_original_bundles() {
 async fn write_with_an_unknown_outcome_fails_all_its_writers_and_is_not_repeated() {
     let mut fixture = BusyFixture::new(StoreKind::Local);
     let first = fixture.hold_keys("a b").await;
-    let mut jobs = fixture.append_to_each(&["a", "b"]).await;
-    jobs.push(fixture.submit("a", JobMode::Quick, length).await);
+    let mut transactions = fixture.append_to_each(&["a", "b"]).await;
+    transactions.push(fixture.submit("a", SchedulingMode::Quick, length).await);
     fixture.commit(first).await;
     let combined = fixture.next_write().await;
     combined.outcome.send(Err(RejectionReason::WriteStalled.outcome_unknown(""))).unwrap();
-    assert_eq!(results(jobs).await, [None, None, Some(0)], "the read must not see the write");
+    assert_eq!(
+        results(transactions).await,
+        [None, None, Some(0)],
+        "the read must not see the write"
+    );
     assert!(fixture.writes.is_empty());
 }
 
@@ -237,7 +244,7 @@ async fn successor_in_a_cluster_replies_only_after_a_commit_or_a_read_barrier() 
     for writes in [false, true] {
         let mut fixture = BusyFixture::new(StoreKind::Replicated);
         let busy = fixture.make_busy(append).await;
-        let read = fixture.submit("a", JobMode::Quick, length).await;
+        let read = fixture.submit("a", SchedulingMode::Quick, length).await;
         if writes {
             drop(fixture.append_to_each(&["a"]).await);
         }
@@ -259,7 +266,7 @@ async fn successor_reuses_remote_pages_unless_another_node_has_changed_them() {
     for is_changed in [false, true] {
         let mut fixture = BusyFixture::new(StoreKind::Remote);
         let busy = fixture.make_busy(grow_set).await;
-        let count = fixture.submit("a", JobMode::Quick, count_members).await;
+        let count = fixture.submit("a", SchedulingMode::Quick, count_members).await;
         let outcome = fixture.store.apply(&busy).await;
         if is_changed {
             let other_node = service(Arc::clone(&fixture.store.inner));
@@ -278,8 +285,8 @@ async fn successor_reuses_remote_pages_unless_another_node_has_changed_them() {
 }
 
 #[tokio::test]
-async fn job_shares_no_batch_that_has_a_larger_size_class() {
-    for (sizes, jobs_per_batch) in [
+async fn transaction_shares_no_batch_that_has_a_larger_size_class() {
+    for (sizes, transactions_per_batch) in [
         ([10, 1_000], 2),
         ([10, 100_000], 1),
         ([100_000, 10], 1),
@@ -290,13 +297,13 @@ async fn job_shares_no_batch_that_has_a_larger_size_class() {
         let transactions = TransactionManager::new(service(store));
         for (name, bytes) in ["a", "b"].into_iter().zip(sizes) {
             let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), [key(name)]);
-            drop(transactions.run(spec, JobMode::Quick, move |view| {
+            drop(transactions.run(spec, SchedulingMode::Quick, move |view| {
                 let bytes = vec![b'x'; bytes].into();
                 view.put(&key(name), TransactionValue { bytes, ..TransactionValue::default() })
             }));
         }
 
         let write = writes.recv().await.unwrap();
-        assert_eq!(write.batch.request_count(), jobs_per_batch, "{sizes:?}");
+        assert_eq!(write.batch.request_count(), transactions_per_batch, "{sizes:?}");
     }
 }

@@ -1,30 +1,82 @@
-//! Turns a transaction into a job, and starts it.
+//! The entry points that run a closure as a transaction, for a client or for the service itself.
 //!
-//! A *job* is one transaction with the state of its attempts. It first locks its keys, and then
-//! runs in a *bundle*, whose jobs share one read and one commit per attempt.
-//!
-//! Jobs that arrive at the same time start together (`bundling.rs`). No timer is involved: they
-//! start as soon as their async worker has no other ready task, so a single client does not wait.
+//! Transactions that arrive at the same time start together. No timer is involved: they start as
+//! soon as their async worker has no other ready task, so a single client does not wait.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvstore_storage::RejectionReason;
-use kvstore_types::Key;
+use kvstore_types::{Key, limits::TRANSACTION_KEYS_MAX};
 use tokio::sync::oneshot;
 
 use super::{
-    group::{TransactionBundle, grouping::take_combined},
-    key_locks::LockOutcome,
-    lock_queue::watch_lock_queue,
-    next_step::{BundleKind, JobMode, JobState},
+    group::{TransactionGroup, take_combined, watch_lock_queue},
+    key_locks::{LockOutcome, LockRequest as _},
     spec::TransactionSpec,
-    transaction::{Job, JobEnd, LockGuard, TransactionJob, TransactionWork},
-    view::{KeyUsage, TransactionView},
+    transaction::{
+        BoxedTransaction, GroupKind, LockGuard, SchedulingMode, Transaction, TransactionEnd,
+        TransactionWork,
+    },
+    view::{TransactionView, ViewError},
 };
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, Permission, Service, ServiceError, Session};
 
-/// The result of a job's closure, or `None` if every attempt conflicted.
-type JobResult<T> = Result<Option<T>, ServiceError>;
+/// The result of a transaction's closure, or `None` if every attempt conflicted.
+type TransactionResult<T> = Result<Option<T>, ServiceError>;
+
+impl Session<'_> {
+    /// Runs a closure as a transaction, retries it after each conflict, and returns when its writes
+    /// are durable. If the closure fails, its writes are rolled back. Returns `None` if the retries
+    /// are exhausted, in which case nothing was applied.
+    ///
+    /// # Errors
+    /// Fails if the transaction has too many keys or times out, or if the store fails.
+    #[inline(always)]
+    pub fn transact<T: Send + 'static, E: Send + 'static>(
+        &self,
+        manager: &TransactionManager,
+        mut spec: TransactionSpec,
+        closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
+    ) -> impl Future<Output = Result<Option<Result<T, E>>, ViewError>> {
+        assert!(
+            std::ptr::eq(self.caller, &*spec.caller),
+            "the transaction must belong to the session's caller"
+        );
+
+        let fits = spec.keys.len() <= TRANSACTION_KEYS_MAX;
+
+        // A caller must not be able to lock or prefetch keys that it cannot access.
+        spec.keys.retain(|(key, _)| {
+            self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
+        });
+
+        let mode = if spec.may_block { SchedulingMode::Trial } else { SchedulingMode::Quick };
+        // The transaction is submitted before the returned future is polled.
+        let submitted = if fits { Some(manager.run(spec, mode, closure)) } else { None };
+        async move {
+            let submitted = submitted.ok_or(ViewError::TooManyKeys)?;
+            Ok(submitted.await?)
+        }
+    }
+}
+
+impl Service {
+    /// Runs the service's own transaction on one key.
+    pub(crate) async fn transact_on_key<T: Send + 'static>(
+        &self,
+        caller: Arc<Caller>,
+        key: Key,
+        steps: usize,
+        closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
+        let manager = TransactionManager::new(self.clone());
+        let Some(result) = manager.run(spec, SchedulingMode::Trial, closure).await? else {
+            return Err(RejectionReason::Contention.into());
+        };
+        Ok(result?)
+    }
+}
 
 /// Runs all transactions of a node. Cloning it is cheap.
 #[derive(Clone)]
@@ -39,17 +91,17 @@ impl TransactionManager {
         Self { service: Arc::new(service) }
     }
 
-    /// Submits a closure as a job at once, and returns a future for its result.
+    /// Submits a closure at once, and returns a future for its result.
     #[inline(always)]
     pub(super) fn run<T: Send + 'static, E: Send + 'static>(
         &self,
         spec: TransactionSpec,
-        mode: JobMode,
+        mode: SchedulingMode,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
-    ) -> impl Future<Output = JobResult<Result<T, E>>> {
+    ) -> impl Future<Output = TransactionResult<Result<T, E>>> {
         let (reply, response) = oneshot::channel();
         let work = ClosureWork { closure, result: None, reply: Some(reply) };
-        self.submit(self.job(spec, mode, work));
+        self.submit(self.new_transaction(spec, mode, work));
 
         async move {
             response.await.map_err(|_| {
@@ -70,79 +122,80 @@ impl TransactionManager {
             result: None,
             reply: None,
         };
-        let mut job = self.job(spec, JobMode::Alone, no_work);
+        let mut transaction = self.new_transaction(spec, SchedulingMode::Alone, no_work);
 
-        // A bundle whose job has a `lock_owner` does not run the job. The bundle instead sends
-        // itself through this channel as the guard, and so keeps the keys locked for the caller.
-        let (owner, guard) = oneshot::channel();
-        job.lock_owner = Some(owner);
-        self.submit(job);
+        let guard = transaction.pass_locks_on();
+        self.submit(transaction);
         guard.await.map_err(|_| RejectionReason::WriteQueueTimeout.into())
     }
 
-    fn job<W: TransactionWork>(
+    fn new_transaction<W>(
         &self,
         spec: TransactionSpec,
-        mode: JobMode,
+        mode: SchedulingMode,
         work: W,
-    ) -> Box<Job<W>> {
-        Box::new(Job {
-            id: self.service.transactions.locks.next_id(),
-            state: JobState { mode, conflicts: 0, conflicts_max: spec.retries, has_written: false },
-            spec,
-            usage: KeyUsage::default(),
-            outcome: None,
-            lock_owner: None,
-            work,
-        })
+    ) -> Box<Transaction<W>> {
+        Transaction::new(self.service.transactions.locks.next_id(), spec, mode, work)
     }
 
-    /// Starts a job, or queues it if another job holds one of its keys.
-    fn submit(&self, job: TransactionJob) {
-        match self.service.transactions.locks.lock(job) {
-            LockOutcome::Acquired(job) if job.state.mode == JobMode::Alone => {
-                TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
+    /// Starts a transaction, or queues it if another transaction holds one of its keys.
+    fn submit(&self, transaction: BoxedTransaction) {
+        match self.service.transactions.locks.lock(transaction) {
+            LockOutcome::Acquired(transaction) if transaction.mode() == SchedulingMode::Alone => {
+                TransactionGroup::new(&self.service, vec![transaction], GroupKind::Single).spawn();
             }
-            LockOutcome::Acquired(job) => self.add_to_arrivals(job),
+            LockOutcome::Acquired(transaction) => {
+                let is_first = self.service.transactions.arrivals.add(transaction);
+                if is_first {
+                    tokio::spawn(self.clone().start_arrivals());
+                }
+            }
             LockOutcome::Queued => {
-                // The holder of the locks may be waiting for more jobs to share the next commit.
+                // The holder of the locks may be waiting for more transactions to share the next commit.
                 self.service.transactions.returning.record_arrival();
                 watch_lock_queue(&self.service);
             }
         }
     }
 
-    /// Adds a job to those that will start together. The first one spawns the task that starts them.
-    fn add_to_arrivals(&self, job: TransactionJob) {
-        let mut arrivals = self.arrivals();
-        arrivals.push(job);
-        if arrivals.len() == 1 {
-            drop(arrivals);
-            tokio::spawn(self.clone().start_arrivals());
-        }
-    }
-
     async fn start_arrivals(self) {
-        // Tokio resumes this task after the other ready tasks, which may add their jobs first.
+        // Tokio resumes this task after the other ready tasks, which may add their transactions first.
         tokio::task::yield_now().await;
 
-        // Unlike `mem::take`, this leaves the list its capacity for the next arrivals.
-        let mut jobs = self.arrivals().split_off(0);
-        while !jobs.is_empty() {
-            let combined = take_combined(&mut jobs);
-            TransactionBundle::new(&self.service, combined, BundleKind::Combined).spawn();
+        let mut transactions = self.service.transactions.arrivals.take();
+        while !transactions.is_empty() {
+            let combined = take_combined(&mut transactions);
+            TransactionGroup::new(&self.service, combined, GroupKind::Combined).spawn();
         }
     }
+}
 
-    fn arrivals(&self) -> MutexGuard<'_, Vec<TransactionJob>> {
-        self.service.transactions.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+/// The transactions that hold their locks and will start together.
+#[derive(Default)]
+pub(super) struct Arrivals(Mutex<Vec<BoxedTransaction>>);
+
+impl Arrivals {
+    /// Returns whether the transaction is the first, whose submitter must start them all.
+    fn add(&self, transaction: BoxedTransaction) -> bool {
+        let mut transactions = self.lock();
+        transactions.push(transaction);
+        transactions.len() == 1
+    }
+
+    fn take(&self) -> Vec<BoxedTransaction> {
+        // Unlike `mem::take`, this leaves the list its capacity for the next arrivals.
+        self.lock().split_off(0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<BoxedTransaction>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct ClosureWork<F, T> {
     closure: F,
     result: Option<T>,
-    reply: Option<oneshot::Sender<JobResult<T>>>,
+    reply: Option<oneshot::Sender<TransactionResult<T>>>,
 }
 
 impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> TransactionWork
@@ -155,12 +208,12 @@ impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> Tr
         self.result.insert(result).is_ok()
     }
 
-    fn finish(&mut self, end: JobEnd) {
+    fn finish(&mut self, end: TransactionEnd) {
         let Some(reply) = self.reply.take() else { return };
         let result = match end {
-            JobEnd::Committed => Ok(self.result.take()),
-            JobEnd::GaveUp => Ok(None),
-            JobEnd::Failed(error) => Err(error),
+            TransactionEnd::Committed => Ok(self.result.take()),
+            TransactionEnd::GaveUp => Ok(None),
+            TransactionEnd::Failed(error) => Err(error),
         };
         let _ = reply.send(result);
     }

@@ -38,7 +38,7 @@ impl ReadRequirement {
 pub struct TransactionSpec {
     /// The session's caller.
     pub caller: Arc<Caller>,
-    /// The keys to lock and read before the transaction runs.
+    /// The *declared* keys, which are locked and read before the transaction runs.
     pub keys: DeclaredKeys,
     /// An estimate of the work, as a number of small operations. See `TransactionView::is_heavy`.
     pub steps: usize,

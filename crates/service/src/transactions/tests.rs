@@ -13,7 +13,7 @@ use kvstore_types::{
     WriteBatch,
 };
 
-use super::{next_step::JobMode, *};
+use super::{transaction::SchedulingMode, *};
 use crate::{Caller, ResourceDemand, Service, ServiceLimits};
 
 struct TransactionFixture {
@@ -134,7 +134,7 @@ async fn read_of_a_pending_write_waits_for_its_commit() {
         store.take().inspect(|store| overwrite(store, "a"));
         append(view, "a")
     };
-    // The first transaction holds the lock, so the other three run as the next bundle.
+    // The first transaction holds the lock, so the other three run as the next group.
     let (_, before, written, after) = tokio::join!(
         fixture.append("a"),
         fixture.run("a", false, read),
@@ -173,7 +173,7 @@ async fn listing_of_a_pending_write_waits_for_its_commit() {
         let mut keys = 0;
         view.list(&RangeQuery::of(KeyRange::all()), |_, _| keys += 1).map(|_| keys)
     };
-    // The first transaction holds the lock, so the other two run in the same bundles.
+    // The first transaction holds the lock, so the other two run in the same groups.
     let (_, _, listed) =
         tokio::join!(fixture.append("a"), fixture.run("a", true, write_b), async {
             (fixture.run("a", true, list).await, fixture.service.applied_revision())
@@ -240,7 +240,7 @@ async fn only_values_that_are_parsed_keep_transactions_from_sharing_a_commit() {
             let value = TransactionValue { bytes: vec![0; bytes].into(), ..Default::default() };
             fixture
                 .transactions
-                .run(spec, JobMode::Quick, move |view| view.put(&key(name), value.clone()))
+                .run(spec, SchedulingMode::Quick, move |view| view.put(&key(name), value.clone()))
         };
         for _ in 0..2 {
             assert!(matches!(

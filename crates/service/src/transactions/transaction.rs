@@ -1,61 +1,332 @@
-//! Defines a *job*, which is one transaction with the state of its attempts. Jobs wait for their
-//! key locks, and then run in a *bundle*, whose jobs share one commit (`run_jobs.rs`).
+//! One transaction with the state of its attempts: how it executes on a view, and what follows from
+//! the outcome of each attempt.
+//!
+//! A transaction has two separate limits:
+//!
+//! - Its deadline covers all waiting and retrying. After the deadline, it is `Overdue`.
+//! - Its time limit covers one execution, so that it cannot delay others. After that limit, it is
+//!   `TooSlow`, and starts again on a blocking thread or in a group of its own.
 
 use std::time::Instant;
 
-use kvstore_storage::TimeLimits;
+use foldhash::HashSet;
+use kvstore_storage::{RejectionReason, TimeLimits};
 use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
     key_locks::LockRequest,
-    next_step::{AttemptOutcome, JobMode, JobState},
-    spec::TransactionSpec,
-    view::{KeyUsage, TransactionView},
+    spec::{ReadRequirement, TransactionSpec},
+    view::{Interruption, KeyUsage, TransactionView},
 };
-use crate::ServiceError;
+use crate::{ServiceError, limits::INLINE_TIME_STEPS};
+
+pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
+
+/// Keeps some keys locked until it is dropped.
+pub(crate) type LockGuard = Box<dyn Send>;
+
+pub(super) struct Transaction<W: ?Sized> {
+    id: u64,
+    spec: TransactionSpec,
+    state: RetryState,
+    /// What the latest execution has done.
+    usage: KeyUsage,
+    /// Set if the attempt has ended earlier for this transaction than for its group.
+    own_outcome: Option<AttemptOutcome>,
+    /// If this is set, the transaction passes its locks on instead of executing.
+    lock_owner: Option<oneshot::Sender<LockGuard>>,
+    work: W,
+}
 
 /// A transaction's closure and the channel for returning its result to the session.
 pub(super) trait TransactionWork: Send {
     /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
     /// Sends the last result if it was committed, and otherwise the reason why it was not.
-    fn finish(&mut self, end: JobEnd);
+    fn finish(&mut self, end: TransactionEnd);
 }
 
-/// How a job has ended.
-pub(super) enum JobEnd {
+/// How a transaction has ended.
+pub(super) enum TransactionEnd {
     Committed,
     /// Every attempt conflicted.
     GaveUp,
     Failed(ServiceError),
 }
 
-pub(super) type TransactionJob = Box<Job<dyn TransactionWork>>;
-
-/// Keeps some keys locked until it is dropped.
-pub(crate) type LockGuard = Box<dyn Send>;
-
-pub(super) struct Job<W: ?Sized> {
-    pub(super) id: u64,
-    pub(super) spec: TransactionSpec,
-    pub(super) state: JobState,
-    /// The keys that the latest attempt used.
-    pub(super) usage: KeyUsage,
-    /// Set if the attempt has ended earlier for this job than for its bundle.
-    pub(super) outcome: Option<AttemptOutcome>,
-    /// If this is set, the job passes its locks on instead of running.
-    pub(super) lock_owner: Option<oneshot::Sender<LockGuard>>,
-    pub(super) work: W,
+/// Where and with which other transactions a transaction runs. A transaction only ever moves down this list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SchedulingMode {
+    /// It is known to be short, so it has no time limit and never waits behind scripts for a thread.
+    Quick,
+    /// It may be slow, and tries an async worker under a time limit. Short scripts need this,
+    /// because a thread costs more than they do.
+    Trial,
+    /// It runs on a blocking thread, under a time limit if it shares its group.
+    Thread,
+    /// It runs on a blocking thread in a group of one.
+    Alone,
 }
 
-impl Job<dyn TransactionWork> {
-    pub(super) fn deadline(&mut self, now: Instant, limits: &TimeLimits) -> Instant {
-        *self.spec.deadline.get_or_insert_with(|| now + limits.lock_wait)
+impl SchedulingMode {
+    pub(super) const fn needs_thread(self) -> bool {
+        matches!(self, Self::Thread | Self::Alone)
     }
 }
 
-impl LockRequest for TransactionJob {
+#[derive(Debug, Clone, Copy)]
+struct RetryState {
+    mode: SchedulingMode,
+    /// The number of conflicts on keys that the transaction used.
+    conflicts: u32,
+    conflicts_max: u32,
+    /// Whether its latest execution wrote anything.
+    has_written: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GroupKind {
+    Single,
+    /// The transactions left the lock queue together, and are connected by shared keys.
+    Queued,
+    /// Several single or queued groups that share no keys with each other.
+    Combined,
+}
+
+/// How one attempt ended for a transaction.
+#[derive(Debug, Clone)]
+pub(super) enum AttemptOutcome {
+    /// The transaction's result is valid, and any writes are durable.
+    Committed,
+    /// A key that the group read has changed.
+    Conflict,
+    /// The transaction must run again, for one of two reasons:
+    ///
+    /// - Another transaction has left the group, but the batch contained that transaction's writes.
+    /// - The group read without waiting for this node to catch up with the cluster. Only a commit
+    ///   can validate such reads, but the group has nothing to write.
+    Invalidated,
+    /// The transaction must wait for a read, or its group ran out of time before the transaction began.
+    NeedsThread,
+    /// The transaction has exceeded the time limit for one execution.
+    TooSlow,
+    /// Another transaction holds or awaits a key that this one used without declaring it.
+    MissingLocks,
+    /// The transactions cannot share a commit or a thread.
+    CannotShare,
+    /// The transaction has passed its deadline for waiting and retrying.
+    Overdue,
+    /// An error that concerns only this transaction.
+    Failed(ServiceError),
+    /// An error of the group's read or commit.
+    GroupFailed(ServiceError),
+}
+
+#[derive(Debug)]
+enum NextStep {
+    Reply,
+    Fail(ServiceError),
+    /// Report that every attempt conflicted.
+    GiveUp,
+    /// Run again in the same group.
+    Retry,
+    /// Return to the transaction's original place in the lock queue.
+    Requeue(SchedulingMode),
+    /// Leave a combined group. The transaction's original single or queued group continues at once on its
+    /// own, and keeps its locks.
+    Split,
+    /// Run with a commit of its own after the earlier transactions of the group. The group keeps all of
+    /// its locks meanwhile.
+    RunInTurn,
+}
+
+impl<W> Transaction<W> {
+    pub(super) fn new(id: u64, spec: TransactionSpec, mode: SchedulingMode, work: W) -> Box<Self> {
+        Box::new(Self {
+            id,
+            state: RetryState {
+                mode,
+                conflicts: 0,
+                conflicts_max: spec.retries,
+                has_written: false,
+            },
+            spec,
+            usage: KeyUsage::default(),
+            own_outcome: None,
+            lock_owner: None,
+            work,
+        })
+    }
+
+    /// Makes the transaction only lock its keys, and returns the channel that receives the guard.
+    pub(super) fn pass_locks_on(&mut self) -> oneshot::Receiver<LockGuard> {
+        let (owner, guard) = oneshot::channel();
+        self.lock_owner = Some(owner);
+        guard
+    }
+}
+
+impl Transaction<dyn TransactionWork> {
+    pub(super) const fn spec(&self) -> &TransactionSpec {
+        &self.spec
+    }
+
+    pub(super) const fn usage(&self) -> &KeyUsage {
+        &self.usage
+    }
+
+    pub(super) const fn take_lock_owner(&mut self) -> Option<oneshot::Sender<LockGuard>> {
+        self.lock_owner.take()
+    }
+
+    pub(super) fn deadline(&mut self, now: Instant, limits: &TimeLimits) -> Instant {
+        *self.spec.deadline.get_or_insert_with(|| now + limits.lock_wait)
+    }
+
+    /// Moves the transaction to `mode`, unless it already has a slower one.
+    pub(super) fn slow_down_to(&mut self, mode: SchedulingMode) {
+        self.state.mode = self.state.mode.max(mode);
+    }
+
+    /// Runs the closure once. Its result is valid if the group's commit succeeds, unless this gives
+    /// the transaction its own outcome, in which case it has left no writes in the view.
+    /// `group_end` is the time limit that the transactions of a group share, if there are several.
+    pub(super) fn execute(
+        &mut self,
+        view: &mut TransactionView,
+        now: Instant,
+        group_end: Option<Instant>,
+    ) {
+        self.own_outcome = self.execute_within_limits(view, now, group_end);
+    }
+
+    fn execute_within_limits(
+        &mut self,
+        view: &mut TransactionView,
+        now: Instant,
+        group_end: Option<Instant>,
+    ) -> Option<AttemptOutcome> {
+        if now > self.deadline(now, view.time_limits()) {
+            return Some(AttemptOutcome::Overdue);
+        }
+        let is_group_out_of_time = group_end.is_some_and(|end| now >= end);
+        if is_group_out_of_time && self.state.mode != SchedulingMode::Quick {
+            // Groups have more time on a thread, so more transactions can share each commit on a
+            // busy key.
+            return Some(AttemptOutcome::NeedsThread);
+        }
+
+        // Record that the transaction has had a thread. If it is still too slow, it then gets its
+        // own group instead of another try on a shared thread.
+        if self.state.mode == SchedulingMode::Trial && view.is_on_thread() {
+            self.state.mode = SchedulingMode::Thread;
+        }
+
+        let time_limit = self.time_limit(view, now, group_end);
+        view.begin_transaction(&self.spec.caller, now, time_limit);
+        let result = view.atomically(|view| {
+            let has_succeeded = self.work.run(view);
+            if has_succeeded && !view.is_interrupted() { Ok(()) } else { Err(()) }
+        });
+        self.usage = view.take_usage();
+        self.state.has_written = self.usage.writes > 0;
+
+        if result.is_err() {
+            return outcome_after_rollback(view, time_limit);
+        }
+        // A transaction that has only read one stored entry has nothing to validate, so it ends now.
+        view.try_detach_single_read(&self.usage).then_some(AttemptOutcome::Committed)
+    }
+
+    /// Returns the time at which the transaction must stop so that it does not delay others, if any.
+    fn time_limit(
+        &self,
+        view: &TransactionView,
+        now: Instant,
+        group_end: Option<Instant>,
+    ) -> Option<Instant> {
+        if self.state.mode == SchedulingMode::Quick {
+            return None;
+        }
+        if view.is_on_thread() {
+            return group_end;
+        }
+
+        // On an async worker, a transaction with many steps gets proportionally more time.
+        let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
+        Some(now + view.time_limits().inline * factor)
+    }
+
+    /// Returns whether the latest execution has used no key that the transaction has not locked.
+    pub(super) fn used_only_declared_keys(&self) -> bool {
+        // A quick transaction may not use undeclared keys, so it needs no check.
+        self.state.mode == SchedulingMode::Quick
+            || self.spec.keys.iter().map(|(key, _)| key).eq(&self.usage.keys)
+    }
+
+    /// Makes the transaction wait for the locks of all keys that its latest execution has used.
+    pub(super) fn require_locks_of_used_keys(&mut self) {
+        let declared: HashSet<Key> = self.spec.keys.iter().map(|(key, _)| key.clone()).collect();
+        let undeclared = self.usage.keys.iter().filter(|key| !declared.contains(*key));
+        self.spec.keys.extend(undeclared.map(|key| (key.clone(), ReadRequirement::Nothing)));
+        self.own_outcome = Some(AttemptOutcome::MissingLocks);
+    }
+
+    /// Counts a conflict if the transaction has read anything and used one of the changed keys.
+    pub(super) fn count_conflict(&mut self, changed_keys: &HashSet<Key>) {
+        if self.usage.has_read && self.usage.keys.iter().any(|key| changed_keys.contains(key)) {
+            self.state.conflicts += 1;
+        }
+    }
+
+    pub(super) const fn has_conflicting_write(&self) -> bool {
+        self.state.conflicts > 0 && self.state.has_written
+    }
+
+    pub(super) fn fail_alone(&mut self, error: ServiceError) {
+        self.own_outcome = Some(AttemptOutcome::Failed(error));
+    }
+
+    pub(super) const fn has_own_outcome(&self) -> bool {
+        self.own_outcome.is_some()
+    }
+
+    /// Chooses the step after an attempt, from the transaction's own outcome or else from that of
+    /// its group. Returns `None` if the transaction has ended, and its session has the result.
+    pub(super) fn end_attempt(
+        &mut self,
+        group_outcome: &AttemptOutcome,
+        kind: GroupKind,
+    ) -> Option<Continuation> {
+        let own_outcome = self.own_outcome.take();
+        let end = match next_step(own_outcome.as_ref().unwrap_or(group_outcome), self.state, kind) {
+            NextStep::Reply => TransactionEnd::Committed,
+            NextStep::GiveUp => TransactionEnd::GaveUp,
+            NextStep::Fail(error) => TransactionEnd::Failed(error),
+            NextStep::Retry => return Some(Continuation::SameGroup),
+            NextStep::RunInTurn => return Some(Continuation::InTurn),
+            NextStep::Split => return Some(Continuation::NewGroup),
+            NextStep::Requeue(mode) => {
+                self.state.mode = mode;
+                return Some(Continuation::LockQueue);
+            }
+        };
+
+        self.work.finish(end);
+        None
+    }
+}
+
+/// Where a transaction makes its next attempt.
+pub(super) enum Continuation {
+    SameGroup,
+    InTurn,
+    NewGroup,
+    LockQueue,
+}
+
+impl LockRequest for BoxedTransaction {
     fn id(&self) -> u64 {
         self.id
     }
@@ -64,7 +335,153 @@ impl LockRequest for TransactionJob {
         self.spec.keys.iter().map(|(key, _)| key)
     }
 
-    fn mode(&self) -> JobMode {
+    fn mode(&self) -> SchedulingMode {
         self.state.mode
+    }
+}
+
+fn outcome_after_rollback(
+    view: &mut TransactionView,
+    time_limit: Option<Instant>,
+) -> Option<AttemptOutcome> {
+    match view.take_interruption() {
+        Some(Interruption::NeedsThread) => Some(AttemptOutcome::NeedsThread),
+        Some(Interruption::ReadFailed(error)) => Some(AttemptOutcome::Failed(error)),
+        None if time_limit.is_some_and(|limit| Instant::now() >= limit) => {
+            Some(AttemptOutcome::TooSlow)
+        }
+        // The closure's own error is its result, which is valid once the commit has checked its reads.
+        None => None,
+    }
+}
+
+/// Chooses what happens to a transaction after an attempt.
+fn next_step(outcome: &AttemptOutcome, transaction: RetryState, group: GroupKind) -> NextStep {
+    match outcome {
+        AttemptOutcome::Committed => NextStep::Reply,
+        AttemptOutcome::Conflict => after_conflict(transaction, group),
+        AttemptOutcome::Invalidated => NextStep::Retry,
+        AttemptOutcome::NeedsThread => {
+            NextStep::Requeue(transaction.mode.max(SchedulingMode::Thread))
+        }
+        AttemptOutcome::TooSlow => match transaction.mode {
+            SchedulingMode::Quick | SchedulingMode::Trial => {
+                NextStep::Requeue(SchedulingMode::Thread)
+            }
+            SchedulingMode::Thread | SchedulingMode::Alone => {
+                NextStep::Requeue(SchedulingMode::Alone)
+            }
+        },
+        AttemptOutcome::MissingLocks => NextStep::Requeue(transaction.mode),
+        AttemptOutcome::CannotShare => match group {
+            GroupKind::Combined => NextStep::Split,
+            GroupKind::Queued | GroupKind::Single => NextStep::RunInTurn,
+        },
+        AttemptOutcome::Overdue => {
+            if transaction.conflicts > 0 {
+                NextStep::GiveUp
+            } else {
+                NextStep::Fail(RejectionReason::WriteQueueTimeout.into())
+            }
+        }
+        AttemptOutcome::Failed(error) => NextStep::Fail(error.clone()),
+        AttemptOutcome::GroupFailed(error) => after_group_failure(error, transaction, group),
+    }
+}
+
+fn after_conflict(transaction: RetryState, group: GroupKind) -> NextStep {
+    if transaction.conflicts > transaction.conflicts_max {
+        NextStep::GiveUp
+    } else if group == GroupKind::Combined {
+        // The transactions for other keys must not keep repeating because of this conflict.
+        NextStep::Split
+    } else {
+        NextStep::Retry
+    }
+}
+
+fn after_group_failure(
+    error: &ServiceError,
+    transaction: RetryState,
+    group: GroupKind,
+) -> NextStep {
+    let may_succeed_separately = may_spare_some_transactions(error);
+
+    // A transaction that wrote nothing can be repeated even if the outcome of the commit is unknown.
+    if group == GroupKind::Combined && (may_succeed_separately || !transaction.has_written) {
+        return NextStep::Split;
+    }
+    if group == GroupKind::Queued && may_succeed_separately {
+        return NextStep::RunInTurn;
+    }
+    NextStep::Fail(error.clone())
+}
+
+/// Returns whether some transactions may succeed if they run separately. For example, a full disk still
+/// accepts a delete, and a store error such as corruption may concern only one key. Nothing was
+/// applied after these errors, so the transactions can safely run again.
+fn may_spare_some_transactions(error: &ServiceError) -> bool {
+    error.may_succeed_in_parts() || matches!(error, ServiceError::Store(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_storage::StoreError;
+
+    use super::{AttemptOutcome::*, GroupKind::*, SchedulingMode::*, *};
+
+    /// Returns each outcome with the steps for a single, a queued and a combined group.
+    fn expected_steps(transaction: RetryState) -> Vec<(AttemptOutcome, [&'static str; 3])> {
+        let modes = ["Requeue(Quick)", "Requeue(Trial)", "Requeue(Thread)", "Requeue(Alone)"];
+        let requeue =
+            |next: [SchedulingMode; 4]| [modes[next[transaction.mode as usize] as usize]; 3];
+        let retry = ["Retry", "Retry", "Split"];
+        let mut rows = vec![
+            (Committed, ["Reply"; 3]),
+            (Conflict, [retry, retry, ["GiveUp"; 3]][transaction.conflicts as usize]),
+            (Invalidated, ["Retry"; 3]),
+            (NeedsThread, requeue([Thread, Thread, Thread, Alone])),
+            (TooSlow, requeue([Thread, Thread, Alone, Alone])),
+            (MissingLocks, requeue([Quick, Trial, Thread, Alone])),
+            (CannotShare, ["RunInTurn", "RunInTurn", "Split"]),
+            (Overdue, [["Fail", "GiveUp", "GiveUp"][transaction.conflicts as usize]; 3]),
+        ];
+        let separate = ["Fail", "RunInTurn", "Split"];
+        let shared = ["Fail", "Fail", if transaction.has_written { "Fail" } else { "Split" }];
+        let mut errors = vec![
+            (StoreError::from(RejectionReason::DiskFull), separate),
+            (RejectionReason::MemoryFull.into(), separate),
+            (RejectionReason::LeaderOutdated.into(), separate),
+            (StoreError::TooLarge { limit: 1 }, separate),
+            (StoreError::Corrupt("one key".into()), separate),
+            (RejectionReason::NoLeader.into(), shared),
+            (RejectionReason::WriteQueueFull.into(), shared),
+        ];
+        // A write that may have been applied never runs again, whatever the reason.
+        errors
+            .extend(RejectionReason::ALL.iter().map(|reason| (reason.outcome_unknown(""), shared)));
+        for (error, steps) in errors {
+            rows.push((Failed(error.clone().into()), ["Fail"; 3]));
+            rows.push((GroupFailed(error.into()), steps));
+        }
+        rows
+    }
+
+    #[test]
+    fn every_outcome_has_the_documented_step_in_every_state() {
+        for mode in [Quick, Trial, Thread, Alone] {
+            for (conflicts, has_written) in (0..=2).flat_map(|n| [(n, false), (n, true)]) {
+                let transaction = RetryState { mode, conflicts, conflicts_max: 1, has_written };
+                for (outcome, steps) in expected_steps(transaction) {
+                    for (group, expected) in [Single, Queued, Combined].into_iter().zip(steps) {
+                        let step = format!("{:?}", next_step(&outcome, transaction, group));
+                        assert!(
+                            step.starts_with(expected),
+                            "{outcome:?}, {transaction:?}, {group:?}: {step}"
+                        );
+                    }
+                }
+            }
+        }
     }
 }

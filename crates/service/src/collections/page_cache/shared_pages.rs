@@ -1,5 +1,6 @@
 //! The inner pages that reads have checked, for later reads on the same node. A lookup in a large
-//! collection then reads and checks only its leaf.
+//! collection then reads and checks only its leaf. On PostgreSQL, that saves `ZRANK` and similar
+//! commands a round trip for each level of the tree.
 //!
 //! Every change to a tree also changes its head. A page is therefore shared only after its read has
 //! validated the head, and it is reused only by reads that see the same state of that head.

@@ -1,5 +1,6 @@
 //! Remembers where the elements of recently used inline heads are. Finding them is the largest cost
-//! of a command on a small collection, and a transaction often has several commands for one key.
+//! of a command on a small collection, and a transaction often has several commands for one key,
+//! as in a pipelined sliding-window rate limiter.
 
 use std::collections::VecDeque;
 
@@ -19,13 +20,13 @@ use crate::{
 pub(crate) struct SplitHeads(VecDeque<(Bytes, InlineElements)>);
 
 impl SplitHeads {
-    pub(crate) fn get(&self, bytes: &[u8]) -> Option<InlineElements> {
+    pub(in crate::collections) fn get(&self, bytes: &[u8]) -> Option<InlineElements> {
         let (_, elements) = self.0.iter().find(|(known, _)| std::ptr::eq(&**known, bytes))?;
         Some(elements.clone())
     }
 
     /// Adds a head that was decoded from `bytes` or encoded as `bytes`.
-    pub(crate) fn insert(&mut self, bytes: &Bytes, head: &CollectionHead) {
+    pub(in crate::collections) fn insert(&mut self, bytes: &Bytes, head: &CollectionHead) {
         if let HeadBody::Inline(elements) = &head.body
             && elements.len() >= SPLIT_HEAD_ELEMENTS_MIN
         {

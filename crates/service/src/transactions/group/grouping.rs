@@ -1,98 +1,102 @@
-//! Decides which jobs run as one bundle.
+//! Decides which transactions run as one group.
 //!
 //! Reading, committing and waiting for the store cost much more than a typical transaction itself.
-//! Short jobs that are ready at the same time therefore form one bundle, even if they share no keys.
-//!
-//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. The jobs of
-//! a `Queued` bundle are connected by shared keys, and a `Combined` bundle joins several unrelated
-//! groups. The cost of a job is measured in *steps*, an estimate of its number of small operations.
+//! Short transactions that are ready at the same time therefore form one group, even if they share
+//! no keys. A pool of connections that update many different keys needs this.
 
-use foldhash::HashMap;
+use std::collections::BTreeMap;
+
+use foldhash::{HashMap, HashMapExt};
 use kvstore_storage::WriteSize;
 use kvstore_types::WriteBatch;
 
 use crate::{
     limits::COMBINED_STEPS_MAX,
     transactions::{
-        key_groups::split_by_keys, key_locks::LockRequest, next_step::BundleKind,
-        transaction::TransactionJob,
+        key_locks::LockRequest,
+        transaction::{BoxedTransaction, GroupKind},
     },
 };
 
-/// Whether jobs that share no keys may form one bundle.
+/// Whether transactions that share no keys may form one group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Combining {
+pub(super) enum Combining {
     Allowed,
     Forbidden,
 }
 
-/// Forms the bundles of jobs that have left the lock queue together. Only jobs that are expected to
-/// be short share a bundle with jobs for other keys.
-pub(crate) fn bundle_released(
-    jobs: Vec<TransactionJob>,
+/// Forms the groups of transactions that have left the lock queue together. Only transactions that are expected to
+/// be short share a group with transactions for other keys.
+pub(super) fn group_released(
+    transactions: Vec<BoxedTransaction>,
     combining: Combining,
-) -> Vec<(BundleKind, Vec<TransactionJob>)> {
-    let mut bundles = Vec::new();
-    let mut short_bundles = ShortBundles::default();
+) -> Vec<(GroupKind, Vec<BoxedTransaction>)> {
+    let mut groups = Vec::new();
+    let mut short_groups = ShortGroups::default();
 
-    for group in split_by_keys(jobs) {
-        let steps: usize = group.iter().map(steps_of).sum();
-        let needs_thread = group.iter().any(|job| job.mode().needs_thread());
+    for connected in split_by_keys(transactions) {
+        let steps: usize = connected.iter().map(steps_of).sum();
+        let needs_thread = connected.iter().any(|transaction| transaction.mode().needs_thread());
         let is_short = !needs_thread && steps <= COMBINED_STEPS_MAX;
         if is_short && combining == Combining::Allowed {
-            short_bundles.add(group, steps);
+            short_groups.add(group, steps);
         } else {
-            bundles.push((BundleKind::Queued, group));
+            groups.push((GroupKind::Queued, connected));
         }
     }
 
-    bundles.append(&mut short_bundles.bundles);
-    bundles
+    groups.append(&mut short_groups.groups);
+    groups
 }
 
-/// Packs short groups of jobs into bundles of at most [`COMBINED_STEPS_MAX`] steps.
+/// Packs short lists of transactions into groups of at most [`COMBINED_STEPS_MAX`] steps.
 #[derive(Default)]
-struct ShortBundles {
-    bundles: Vec<(BundleKind, Vec<TransactionJob>)>,
-    last_bundle_steps: usize,
+struct ShortGroups {
+    groups: Vec<(GroupKind, Vec<BoxedTransaction>)>,
+    last_group_steps: usize,
 }
 
-impl ShortBundles {
-    fn add(&mut self, group: Vec<TransactionJob>, steps: usize) {
-        let fits_last_bundle = self.last_bundle_steps + steps <= COMBINED_STEPS_MAX;
-        if fits_last_bundle && let Some((kind, jobs)) = self.bundles.last_mut() {
-            *kind = BundleKind::Combined;
-            jobs.extend(group);
-            self.last_bundle_steps += steps;
+impl ShortGroups {
+    fn add(&mut self, connected: Vec<BoxedTransaction>, steps: usize) {
+        let fits_last_group = self.last_group_steps + steps <= COMBINED_STEPS_MAX;
+        if fits_last_group && let Some((kind, transactions)) = self.groups.last_mut() {
+            *kind = GroupKind::Combined;
+            transactions.extend(connected);
+            self.last_group_steps += steps;
         } else {
-            self.bundles.push((BundleKind::Queued, group));
-            self.last_bundle_steps = steps;
+            self.groups.push((GroupKind::Queued, connected));
+            self.last_group_steps = steps;
         }
     }
 }
 
-/// Removes the jobs for one combined bundle from the end of `jobs`, which have arrived together and
+/// Removes the transactions for one combined group from the end of `transactions`, which have arrived together and
 /// share no keys.
-pub(crate) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
+pub(in crate::transactions) fn take_combined(
+    transactions: &mut Vec<BoxedTransaction>,
+) -> Vec<BoxedTransaction> {
     let mut steps = 0;
     let mut count = 0;
-    for job in jobs.iter().rev() {
-        steps += steps_of(job);
+    for transaction in transactions.iter().rev() {
+        steps += steps_of(transaction);
         if steps > COMBINED_STEPS_MAX {
             break;
         }
         count += 1;
     }
 
-    // A job that exceeds the limit by itself runs alone.
-    jobs.split_off(jobs.len().saturating_sub(count.max(1)))
+    // A transaction that exceeds the limit by itself runs alone.
+    transactions.split_off(transactions.len().saturating_sub(count.max(1)))
 }
 
-/// Returns whether the batch of a combined bundle has a larger size class than one of its jobs. That
-/// job would then wait behind bulk writes only because of an unrelated command.
-pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) -> bool {
+/// Returns whether the batch of a combined group has a larger size class than one of its transactions. That
+/// transaction would then wait behind bulk writes only because of an unrelated command.
+pub(super) fn delays_smaller_transaction(
+    batch: &WriteBatch,
+    transactions: &[BoxedTransaction],
+) -> bool {
     // The store classifies a shared batch by its average cost per request.
-    let average_cost = WriteSize::cost(batch, batch.weight()) / jobs.len();
+    let average_cost = WriteSize::cost(batch, batch.weight()) / transactions.len();
     let shared_size = WriteSize::of_cost(average_cost);
     if shared_size == WriteSize::Small {
         return false;
@@ -100,12 +104,95 @@ pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) ->
 
     let costs: HashMap<_, _> =
         batch.items().iter().map(|item| (&item.key, WriteSize::item_cost(item))).collect();
-    jobs.iter().any(|job| {
-        let own_cost = job.keys().filter_map(|key| costs.get(key)).sum();
+    transactions.iter().any(|transaction| {
+        let own_cost = transaction.keys().filter_map(|key| costs.get(key)).sum();
         WriteSize::of_cost(own_cost) < shared_size
     })
 }
 
-fn steps_of(job: &TransactionJob) -> usize {
-    job.spec.steps.max(job.spec.keys.len())
+fn steps_of(transaction: &BoxedTransaction) -> usize {
+    transaction.spec().steps.max(transaction.spec().keys.len())
+}
+
+/// Divides transactions into as many lists as possible that share no keys. Each list keeps its order.
+pub(super) fn split_by_keys<J: LockRequest>(transactions: Vec<J>) -> Vec<Vec<J>> {
+    // A union-find forest of transaction indexes. Each transaction starts as its own root, and the root of a list
+    // is its first transaction.
+    let mut parents = Vec::from_iter(0..transactions.len());
+    let mut first_users = HashMap::new();
+    for (index, transaction) in transactions.iter().enumerate() {
+        for key in transaction.keys() {
+            let first_user = *first_users.entry(key).or_insert(index);
+            join_lists(&mut parents, first_user, index);
+        }
+    }
+
+    let mut lists = BTreeMap::<_, Vec<J>>::new();
+    for (index, transaction) in transactions.into_iter().enumerate() {
+        lists.entry(root_of(&parents, index)).or_default().push(transaction);
+    }
+    lists.into_values().collect()
+}
+
+/// Joins the lists of two transactions under the earlier of their roots.
+fn join_lists(parents: &mut [usize], first: usize, second: usize) {
+    let first_root = root_of(parents, first);
+    let second_root = root_of(parents, second);
+    if let Some(parent) = parents.get_mut(first_root.max(second_root)) {
+        *parent = first_root.min(second_root);
+    }
+}
+
+fn root_of(parents: &[usize], mut index: usize) -> usize {
+    while let Some(&parent) = parents.get(index)
+        && parent != index
+    {
+        index = parent;
+    }
+    index
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::Key;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::transactions::transaction::SchedulingMode;
+
+    impl LockRequest for (u64, Vec<Key>) {
+        fn id(&self) -> u64 {
+            self.0
+        }
+
+        fn keys(&self) -> impl Iterator<Item = &Key> {
+            self.1.iter()
+        }
+
+        fn mode(&self) -> SchedulingMode {
+            SchedulingMode::Quick
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn lists_are_connected_disjoint_and_in_order(
+            names in prop::collection::vec(prop::collection::vec("[a-p]", 0..4), 0..14),
+        ) {
+            let keys = |names: &Vec<String>| names.iter().map(|it| Key::new(it).unwrap()).collect();
+            let lists = split_by_keys(Vec::from_iter((0..).zip(names.iter().map(keys))));
+            let share_key = |a: &(u64, Vec<Key>), b: &(u64, Vec<Key>)| a.keys().any(|key| b.1.contains(key));
+            prop_assert_eq!(lists.iter().flatten().count(), names.len());
+            for list in &lists {
+                let mut reached = vec![&list[0]];
+                while let Some(next) = lists.iter().flatten().find(|transaction| {
+                    !reached.contains(transaction) && reached.iter().any(|other| share_key(transaction, other))
+                }) {
+                    reached.push(next);
+                }
+                reached.sort();
+                prop_assert_eq!(reached, Vec::from_iter(list));
+            }
+        }
+    }
 }

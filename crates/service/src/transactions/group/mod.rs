@@ -1,122 +1,110 @@
-//! A bundle of jobs that hold their locks, and the loop that makes attempts until no job is left.
+//! A *transaction group* is a list of transactions that hold their locks and share one read and one
+//! commit.
 //!
-//! A *job* is one transaction. In each *attempt* (`attempt.rs`), the jobs of a bundle share one
-//! read and one commit. Each job then ends, stays for the next attempt or leaves the bundle
-//! (`bundle_steps.rs`). The loop ends because each job has a deadline and a limit on its conflicts.
+//! A group makes attempts (`attempt.rs`) until no transaction is left. After an attempt, each
+//! transaction ends, stays for the next attempt or leaves the group. The loop ends because each
+//! transaction has a deadline and a limit on its conflicts. When the group unlocks its keys, the
+//! transactions that have waited for them form the next groups.
 
 mod attempt;
-pub(crate) mod grouping;
-mod limited_reads;
-pub(crate) mod read_source;
+mod grouping;
+mod handover;
+mod held_locks;
+mod lock_queue;
+mod pipeline_reads;
+mod read_only;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
+use self::{
+    attempt::ReadSource,
+    grouping::split_by_keys,
+    handover::Handover,
+    held_locks::HeldLocks,
+    lock_queue::{requeue, start_released},
+};
+pub(super) use self::{grouping::take_combined, lock_queue::watch_lock_queue};
 use super::{
     key_locks::LockRequest,
-    next_step::{AttemptOutcome, BundleKind},
-    transaction::TransactionJob,
-    view::TransactionView,
+    leader_locks::LeaderLocks,
+    transaction::{AttemptOutcome, BoxedTransaction, Continuation, GroupKind},
 };
-use crate::{Service, collections::CommittedPages, limits::RETRY_DELAY_MS_MAX};
+use crate::{Service, limits::RETRY_DELAY_MS_MAX};
 
-/// The number of conflicts after which a bundle still retries at once.
+/// The number of conflicts after which a group still retries at once.
 const IMMEDIATE_RETRIES_MAX: u32 = 2;
 
-/// Dropping a bundle, even during a panic, releases its locks and starts the waiting bundles.
-pub(super) struct TransactionBundle {
-    pub(super) service: Arc<Service>,
-    pub(super) kind: BundleKind,
-    /// The locked keys.
-    pub(super) keys: Vec<Key>,
-    /// The jobs of the current attempt.
-    pub(super) jobs: Vec<TransactionJob>,
-    pub(super) source: ReadSource,
-    /// Set if the jobs have waited for their keys, so that more are likely to follow.
-    pub(super) handover: Option<Handover>,
-    /// How long the latest commit took. It is only measured if there is a handover.
-    pub(super) commit_time: Duration,
-    /// The jobs that cannot share a commit. They run one at a time once `jobs` is empty.
-    pub(super) in_turn: VecDeque<TransactionJob>,
+/// Dropping a group, even during a panic, releases its locks and starts the waiting transactions.
+pub(super) struct TransactionGroup {
+    service: Arc<Service>,
+    kind: GroupKind,
+    locks: HeldLocks,
+    /// The transactions of the current attempt.
+    transactions: Vec<BoxedTransaction>,
+    /// The transactions that cannot share a commit. They run one at a time after the others.
+    in_turn: VecDeque<BoxedTransaction>,
+    source: ReadSource,
+    /// Set if the transactions have waited for their keys, so that more are likely to follow.
+    handover: Option<Handover>,
 }
 
-/// The state that a bundle on busy keys passes on to the bundles that it releases.
-#[derive(Default, Clone)]
-pub(super) struct Handover {
-    /// Makes the store postpone its next commit until the released bundles have their batches.
-    pub(super) hold: Option<CommitHold>,
-    /// The pages of collections as of the last commit, which need not be read again.
-    pub(super) pages: Option<Arc<CommittedPages>>,
-}
-
-/// Where the next attempt gets its entries.
-#[derive(Default)]
-pub(super) enum ReadSource {
-    #[default]
-    Store,
-    /// The entries against which a read-only attempt was validated. They cannot conflict again.
-    Validation(Box<TransactionView>),
-    /// A snapshot, because another node can change a collection faster than this one reads it.
-    Snapshot,
-}
-
-impl TransactionBundle {
-    pub(super) fn new(service: &Arc<Service>, jobs: Vec<TransactionJob>, kind: BundleKind) -> Self {
-        let mut keys = Vec::with_capacity(jobs.len());
-        keys.extend(jobs.iter().flat_map(LockRequest::keys).cloned());
-        let kind = if jobs.len() == 1 { BundleKind::Single } else { kind };
-
+impl TransactionGroup {
+    /// Creates a group of transactions whose keys are locked.
+    pub(super) fn new(
+        service: &Arc<Service>,
+        transactions: Vec<BoxedTransaction>,
+        kind: GroupKind,
+    ) -> Self {
         Self {
             service: Arc::clone(service),
-            kind,
-            keys,
-            jobs,
+            kind: if transactions.len() == 1 { GroupKind::Single } else { kind },
+            locks: HeldLocks::of(&transactions),
+            transactions,
+            in_turn: VecDeque::new(),
             source: ReadSource::Store,
             handover: None,
-            commit_time: Duration::ZERO,
-            in_turn: VecDeque::new(),
         }
     }
 
-    /// Each bundle is a separate task, so a client that disconnects does not stop the other jobs.
+    fn with_handover(mut self, handover: Option<Handover>) -> Self {
+        self.handover = handover;
+        self
+    }
+
+    /// Each group is a separate task, so a client that disconnects does not stop the other transactions.
     pub(super) fn spawn(self) {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(self.run());
         }
     }
 
-    /// Returns whether the store postpones its next commit until this bundle has submitted its batch.
-    pub(super) fn is_store_waiting(&self) -> bool {
-        self.handover.as_ref().is_some_and(|handover| handover.hold.is_some())
-    }
-
     async fn run(mut self) {
-        if let Some(owner) = self.jobs.first_mut().and_then(|job| job.lock_owner.take()) {
-            // The job only wants the locks. They are released when its owner drops the bundle.
+        if let Some(owner) =
+            self.transactions.first_mut().and_then(|transaction| transaction.take_lock_owner())
+        {
+            // The transaction only wants the locks. They are released when its owner drops the group.
             let _ = owner.send(Box::new(self));
             return;
         }
 
         let mut conflicts = 0;
         let mut leader_locks = None;
-        while !self.jobs.is_empty() {
-            self.become_single_if_one_job_is_left();
-            // After a write has conflicted on a follower, the leader locks the keys too, because
-            // its own clients could otherwise cause a conflict in every attempt.
+        while !self.transactions.is_empty() {
+            self.become_single_if_one_transaction_is_left();
             if self.needs_leader_locks() {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
 
-            let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::BundleFailed);
+            let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
                 drop(leader_locks);
                 return self.finish().await;
             }
 
             self.take_next_steps(&outcome);
-            if self.jobs.is_empty() {
+            if self.transactions.is_empty() {
                 self.start_next_in_turn();
                 conflicts = 0;
             } else if matches!(outcome, AttemptOutcome::Conflict) {
@@ -126,32 +114,58 @@ impl TransactionBundle {
         }
     }
 
-    /// A `Queued` bundle consists of jobs that left the lock queue together. Once only one remains,
-    /// the bundle becomes `Single`, so that `next_step` treats it like any job that runs alone.
-    fn become_single_if_one_job_is_left(&mut self) {
-        if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
-            self.kind = BundleKind::Single;
+    /// A `Queued` group consists of transactions that left the lock queue together. Once only one remains,
+    /// the group becomes `Single`, so that `next_step` treats it like any transaction that runs alone.
+    fn become_single_if_one_transaction_is_left(&mut self) {
+        if self.transactions.len() == 1 && self.kind == GroupKind::Queued {
+            self.kind = GroupKind::Single;
         }
     }
 
-    /// Makes the next of the jobs that run one at a time the current job, with a fresh read.
+    /// Makes the next of the transactions that run one at a time the current transaction, with a fresh read.
     fn start_next_in_turn(&mut self) {
-        self.jobs.extend(self.in_turn.pop_front());
+        self.transactions.extend(self.in_turn.pop_front());
         self.source = ReadSource::Store;
     }
 
-    /// Replies to the jobs after their commit, and passes the locks on. On busy keys, the bundle
-    /// may first wait for its clients to send their next commands (`returning_clients.rs`).
+    /// Returns whether this node is a follower on which a transaction's write has conflicted. A group's
+    /// locks only exclude the transactions of this node, so the leader's clients could cause a conflict in
+    /// every attempt unless the leader locks the keys too.
+    fn needs_leader_locks(&self) -> bool {
+        self.transactions.iter().any(|transaction| transaction.has_conflicting_write())
+            && self.service.is_follower()
+    }
+
+    /// Makes sure that the leader has locked the keys of the previous attempt for this group.
+    async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
+        let used = self
+            .transactions
+            .iter()
+            .flat_map(|transaction| transaction.keys().chain(&transaction.usage().keys));
+        let keys = used.cloned().collect();
+        if locks.as_ref().is_some_and(|locks| locks.cover(&keys)) {
+            return;
+        }
+
+        // Release the old locks first, because the new request would wait for them.
+        *locks = None;
+        *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
+    }
+
+    /// Replies to the transactions after their commit, and passes the locks on. On busy keys, the
+    /// group may first wait for its clients to send their next commands (`returning_clients.rs`).
     async fn finish(&mut self) {
         let service = Arc::clone(&self.service);
-        let returning_clients = if self.is_store_waiting() {
-            service.transactions.returning.expect(self.jobs.len(), self.commit_time)
-        } else {
-            None
+        let returning_clients = match &self.handover {
+            Some(handover) if handover.is_store_waiting() => service
+                .transactions
+                .returning
+                .expect(self.transactions.len(), handover.commit_time()),
+            _ => None,
         };
 
         if let Some(returning_clients) = returning_clients {
-            // The keys stay locked until the bundle is dropped, so the clients' next commands
+            // The keys stay locked until the group is dropped, so the clients' next commands
             // gather in the lock queue and share one commit.
             self.take_next_steps(&AttemptOutcome::Committed);
             Box::pin(returning_clients).await;
@@ -161,9 +175,69 @@ impl TransactionBundle {
             self.take_next_steps(&AttemptOutcome::Committed);
         }
     }
+
+    /// Takes the next step for each transaction, based on its own outcome or else on the group's.
+    fn take_next_steps(&mut self, outcome: &AttemptOutcome) {
+        self.take_steps_if(outcome, |_| true);
+    }
+
+    /// Takes the next step for the transactions that have their own outcome. The others stay.
+    fn take_steps_for_own_outcomes(&mut self) {
+        if self.transactions.iter().any(|transaction| transaction.has_own_outcome()) {
+            // Each of these transactions ignores the outcome of the group.
+            self.take_steps_if(&AttemptOutcome::Invalidated, |transaction| {
+                transaction.has_own_outcome()
+            });
+        }
+    }
+
+    fn take_steps_if(
+        &mut self,
+        outcome: &AttemptOutcome,
+        is_due: impl Fn(&BoxedTransaction) -> bool,
+    ) {
+        let mut to_new_groups = Vec::new();
+        let mut to_lock_queue = Vec::new();
+        for mut transaction in std::mem::take(&mut self.transactions) {
+            if !is_due(&transaction) {
+                self.transactions.push(transaction);
+                continue;
+            }
+
+            match transaction.end_attempt(outcome, self.kind) {
+                None => {}
+                Some(Continuation::SameGroup) => self.transactions.push(transaction),
+                Some(Continuation::InTurn) => self.in_turn.push_back(transaction),
+                Some(Continuation::NewGroup) => to_new_groups.push(transaction),
+                Some(Continuation::LockQueue) => to_lock_queue.push(transaction),
+            }
+        }
+
+        if !to_new_groups.is_empty() {
+            self.split_off(to_new_groups);
+        }
+        if !to_lock_queue.is_empty() {
+            requeue(&self.service, to_lock_queue);
+        }
+    }
+
+    /// Starts new groups for these transactions, which take over their locks.
+    fn split_off(&mut self, transactions: Vec<BoxedTransaction>) {
+        self.locks.pass_to(&transactions);
+        for transactions in split_by_keys(transactions) {
+            let group = Self::new(&self.service, transactions, GroupKind::Queued);
+            group.with_handover(self.handover.as_ref().map(Handover::for_successor)).spawn();
+        }
+    }
+
+    fn unlock(&mut self) {
+        let handover = self.handover.take().unwrap_or_default();
+        let ready = self.locks.release(&self.service.transactions.locks);
+        start_released(&self.service, ready, &handover);
+    }
 }
 
-impl Drop for TransactionBundle {
+impl Drop for TransactionGroup {
     fn drop(&mut self) {
         self.unlock();
     }

@@ -1,7 +1,4 @@
-//! Creates the *view* of a read that takes no locks, which holds the entries that the read uses,
-//! and loads the keys that the read names in advance. `reads.rs` then runs the read.
-
-use std::sync::Arc;
+//! Loads the keys that a read without locks names in advance.
 
 use kvstore_storage::StoreError;
 use kvstore_types::{
@@ -11,11 +8,11 @@ use kvstore_types::{
 use smallvec::SmallVec;
 
 use crate::{
-    Caller, Permission, Service, ServiceError, Session,
+    Permission, Service, ServiceError, Session,
     transactions::{
         concurrent_reads::read_concurrently,
         spec::{DeclaredKeys, ReadRequirement},
-        view::{ReadBarrier, TransactionView, ViewResources},
+        view::{ReadBarrier, TransactionView},
     },
 };
 
@@ -27,23 +24,6 @@ struct KeysToLoad {
 }
 
 impl Service {
-    /// Creates an empty view with capacity for this number of keys.
-    #[must_use]
-    #[inline(always)]
-    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
-        let limits = self.limits();
-        let resources = ViewResources {
-            store: Arc::clone(&self.store),
-            budget: self.budget().clone(),
-            value_bytes_max: limits.value_bytes_max,
-            written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
-            collections: self.collections,
-            shared_pages: Arc::clone(&self.shared_pages),
-            time_limits: limits.time,
-        };
-        TransactionView::new(resources, Arc::clone(caller), self.store_clock(), keys)
-    }
-
     /// Returns whether a read of several keys never sees part of a commit.
     #[must_use]
     pub fn has_common_snapshot(&self) -> bool {
@@ -65,7 +45,7 @@ impl Session<'_> {
         consistency: Consistency,
         may_split: bool,
     ) -> Result<(), ServiceError> {
-        assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
+        assert!(std::ptr::eq(self.caller, view.caller()), "the view has another caller");
 
         let keys = self.declare_readable_keys(view, keys);
         if keys.all.len() == 1 {
@@ -75,7 +55,7 @@ impl Session<'_> {
             match self.load_chunks(view, &keys, consistency).await {
                 Ok(()) => {}
                 Err(StoreError::TooLarge { .. }) if may_split => {
-                    *view = self.view(&view.caller, keys.all.len());
+                    *view = self.view(view.shared_caller(), keys.all.len());
                     self.load_separately(view, &keys, consistency).await?;
                     Box::pin(self.check_separate_reads(view, &keys.all, consistency)).await?;
                 }
@@ -131,7 +111,7 @@ impl Session<'_> {
                 Ok(entry) => view.insert(key, entry),
                 Err(error) => {
                     // Release the values that were read.
-                    *view = self.view(&view.caller, 0);
+                    *view = self.view(view.shared_caller(), 0);
                     return Err(Box::pin(self.classify_read_error(error.into(), &keys.all)).await);
                 }
             }
@@ -175,8 +155,10 @@ impl Session<'_> {
         })
         .await?;
 
-        if bytes <= PAGE_BYTES_MAX as u64 {
-            view.torn.extend(changed);
+        if bytes <= PAGE_BYTES_MAX as u64
+            && let Some(key) = changed
+        {
+            view.record_change(key);
         }
         Ok(())
     }

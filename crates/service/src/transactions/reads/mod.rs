@@ -1,13 +1,12 @@
 //! Reads that take no locks, so they never wait for another client's commit. A read is a closure on
-//! a *view*, which holds the entries that it uses. A caller takes these steps:
+//! a view. A caller takes these steps:
 //!
 //! 1. `Service::view` creates an empty view, and `load_view` reads the named keys into it.
 //! 2. `read_inline` runs the closure on the async worker, which must not block.
 //! 3. If that returns `Unfinished`, `finish_read` runs the closure on a blocking thread.
 //!
-//! A large collection has a *head* under its key, and hidden *parts* that hold its elements. Parts
-//! are read on demand, so `validate_parts` checks afterward that their heads are unchanged. If a
-//! head has changed, the closure runs again, and only its last result counts.
+//! The parts of a collection are read on demand, so `validate_read` checks afterward that their head
+//! is unchanged. If it has changed, the closure runs again, and only its last result counts.
 
 mod load_view;
 mod on_thread;
@@ -58,7 +57,7 @@ impl Session<'_> {
 
             // A read is interrupted if it needs data that is not in memory. `fetch_awaited_part`
             // declines after `AWAITED_PARTS_MAX` parts, which limits these repetitions.
-            let was_interrupted = view.interruption.take().is_some();
+            let was_interrupted = view.take_interruption().is_some();
             if was_interrupted {
                 drop(result);
                 match Box::pin(view.fetch_awaited_part()).await? {
@@ -70,7 +69,7 @@ impl Session<'_> {
                 }
             }
 
-            let is_consistent = view.validate_parts().await?;
+            let is_consistent = view.validate_read().await?;
             if is_consistent {
                 return Ok(InlineRead::Finished(result));
             }
@@ -83,7 +82,7 @@ impl Session<'_> {
     }
 
     /// Replaces a view whose heads have changed, if one local read can fetch all of its keys.
-    /// Returns whether it did.
+    /// Returns whether it did. This spares the readers of a busy leaderboard a snapshot.
     async fn try_reload(&self, view: &mut TransactionView) -> bool {
         let keys = view.keys();
         if keys.len() > READ_KEYS_MAX || !view.reads_locally() {
@@ -95,7 +94,7 @@ impl Session<'_> {
             return false;
         };
 
-        *view = self.view(&view.caller, keys.len());
+        *view = self.view(view.shared_caller(), keys.len());
         view.insert_all(&keys, entries);
         view.allow_undeclared_reads(ReadBarrier::Passed);
         true
@@ -115,7 +114,7 @@ impl Session<'_> {
         if let ReadObstacle::NeedsThread(pool) = obstacle {
             let thread = self.read_thread(pool).await?;
             let mut finished = read_on_thread(thread, view, read).await?;
-            if finished.view.validate_parts().await? {
+            if finished.view.validate_read().await? {
                 return Ok((finished.result, Some(finished.view)));
             }
             view = finished.view;
@@ -123,7 +122,7 @@ impl Session<'_> {
         }
 
         // A head has changed during the read, so repeat the read on a snapshot.
-        let caller = Arc::clone(&view.caller);
+        let caller = Arc::clone(view.shared_caller());
         let keys = view.keys();
         drop(view);
 

@@ -1,9 +1,4 @@
 //! Runs reads that take no locks on a blocking thread, where they can wait for the store.
-//!
-//! A read is a closure on a *view*, which holds the entries that it uses. A large collection has a
-//! *head* under its key, and hidden *parts* that hold its elements. Parts are read on demand, so
-//! they only belong to the head if the head is still unchanged afterward, or if both come from a
-//! snapshot.
 
 use std::sync::Arc;
 
@@ -15,10 +10,10 @@ use crate::{
     Caller, Service, ServiceError,
     transactions::{
         manager::TransactionManager,
-        next_step::{AttemptOutcome, JobMode},
         spec::TransactionSpec,
         threads::{ReadPool, ThreadPermit},
-        view::{ReadBarrier, TransactionView, error::ViewError},
+        transaction::SchedulingMode,
+        view::{Interruption, ReadBarrier, TransactionView, ViewError},
     },
 };
 
@@ -36,7 +31,7 @@ impl Service {
 
         let thread = self.read_thread(ReadPool::Parts).await?;
         let mut finished = read_on_thread(thread, view, read).await?;
-        if !finished.view.validate_parts().await? {
+        if !finished.view.validate_read().await? {
             return Ok(None);
         }
         Ok(Some(finished.result?))
@@ -55,9 +50,7 @@ impl Service {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
             let finished = read_on_thread(thread, view, read).await?;
-            // Outside a transaction, `fence_earlier_writes` adds its key to `torn`.
-            let needs_commit = !finished.view.torn.is_empty();
-            if !needs_commit {
+            if !finished.view.needs_commit() {
                 return Ok(finished.result);
             }
             read = finished.read;
@@ -67,7 +60,7 @@ impl Service {
 
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
         let manager = TransactionManager::new(self.clone());
-        let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;
+        let result = manager.run(spec, SchedulingMode::Alone, move |view| Ok(read(view))).await?;
         result.ok_or(RejectionReason::Contention)?
     }
 
@@ -89,7 +82,7 @@ impl Service {
             }
         }
 
-        view.snapshot = Some(snapshot);
+        view.use_snapshot(snapshot);
         Ok(Some(view))
     }
 
@@ -120,7 +113,7 @@ pub(super) async fn read_on_thread<
     mut read: F,
 ) -> Result<FinishedRead<T, F>, ServiceError> {
     view.begin_read();
-    view.runtime = Some(Handle::current());
+    view.set_runtime(Some(Handle::current()));
 
     let running = thread.run(move || {
         let result = read(&mut view);
@@ -128,10 +121,10 @@ pub(super) async fn read_on_thread<
     });
     let mut finished = running.await?;
 
-    finished.view.runtime = None;
+    finished.view.set_runtime(None);
     // The view records why its read was interrupted. Only a failure replaces the result.
-    match finished.view.interruption.take() {
-        Some(AttemptOutcome::Failed(error)) => Err(error),
+    match finished.view.take_interruption() {
+        Some(Interruption::ReadFailed(error)) => Err(error),
         _ => Ok(finished),
     }
 }

@@ -1,165 +1,128 @@
-//! Defines `TransactionView`, which holds a transaction's reads and pending writes in memory until
-//! they become the batch that commits it. The submodules implement its operations, starting with
-//! `keys.rs`.
+//! A *view* holds the reads and pending writes of a transaction in memory, until they become the
+//! batch that commits it. The transactions of a group run one after another on the same view, and a
+//! read without locks has a view too.
 //!
-//! A *job* is one transaction, and the jobs of a *bundle* run one after another on the same view.
-//! Each key has one *slot*, with its stored entry and its pending write. *Declared* keys are loaded
-//! before the jobs run, and any other key is read on first use. A *part* is a hidden entry that
-//! holds elements of a large collection.
+//! `TransactionView` offers the operations, starting with those in `keys.rs`. Its state is divided
+//! among these types:
+//!
+//! | Type | State |
+//! |---|---|
+//! | `Slots` | The stored entry and the pending write of each key, and the savepoints |
+//! | `StoreReader` | How and where further keys are read, and why a closure was interrupted |
+//! | `ReadValidation` | What is known about the consistency of the reads |
+//! | `ViewLimits` | The memory and the limits that the transactions share |
+//! | `CurrentTransaction` | The running transaction's caller, its time and the keys that it has used |
+//! | `PartCache`, `PageCache` | The parts and the decoded pages of collections |
 
-mod blocking;
-mod clock;
-mod collection_support;
-mod cost;
-pub(crate) mod error;
-mod into_commit;
-mod job_notes;
-mod key_expiry;
-mod key_usage;
+mod current;
+mod error;
+mod hidden_entries;
 mod keys;
-mod libraries;
-mod listing;
-mod memory;
-mod names;
-mod part_prefetch;
-mod part_state;
+mod limits;
+mod many_keys;
+mod part_cache;
 mod parts;
-mod pending_commit;
-mod publishing;
-mod read_state;
-pub(crate) mod slot;
-mod slot_table;
 mod slots;
-mod store_reads;
-mod time_check;
-mod undeclared_reads;
-mod undo_log;
+mod store_reader;
 mod validation;
+mod value;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use kvstore_storage::{Budget, Reservation, Store, StoreSnapshot, TimeLimits};
-use kvstore_types::{Consistency, Entry, Key, Revision, Timestamp};
+use foldhash::HashSet;
+use kvstore_storage::{
+    ConfirmedTime, Reservation, ReservedRead, StoreSnapshot, TimeLimits,
+    limits::CLOCK_TOLERANCE_MICROS,
+};
+use kvstore_types::{
+    BatchError, Entry, ForwardId, Item, Key, Mutation, Receipt, Timestamp, WriteBatch,
+};
 use tokio::runtime::Handle;
 
-pub use self::key_expiry::KeyExpiry;
-pub(super) use self::{
-    key_usage::KeyUsage,
-    pending_commit::PendingCommit,
-    read_state::{AwaitedPart, ReadBarrier},
+use self::{
+    current::CurrentTransaction,
+    limits::ViewLimits,
+    part_cache::PartCache,
+    slots::{KeySlot, Slots},
+    store_reader::StoreReader,
+    validation::ReadValidation,
 };
-use self::{part_state::PartState, slot_table::SlotTable, undo_log::UndoLog};
-use super::next_step::AttemptOutcome;
+pub(super) use self::{
+    current::KeyUsage,
+    parts::AwaitedPart,
+    store_reader::{Interruption, ReadBarrier},
+};
+pub use self::{
+    error::ViewError,
+    value::{KeyExpiry, TransactionValue},
+};
 use crate::{
-    Caller, CollectionSettings, LongName,
-    collections::{SharedPages, is_paged_head},
+    Caller, CollectionSettings, CommitRevisions, DeletionAudit, LongName, Service, ServiceError,
+    collections::{CheckedPages, PageCache},
+    limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
 };
 
-/// The store and the limits that a view works with.
-pub(super) struct ViewResources {
-    pub(super) store: Arc<dyn Store>,
-    pub(super) budget: Budget,
-    pub(super) value_bytes_max: usize,
-    pub(super) written_bytes_max: usize,
-    pub(super) collections: CollectionSettings,
-    pub(super) shared_pages: Arc<SharedPages>,
-    pub(super) time_limits: &'static TimeLimits,
-}
+/// The number of bytes by which each step is assumed to enlarge the values.
+const GROWTH_BYTES_PER_STEP: usize = 64;
 
 /// The entries that a transaction works on.
 pub struct TransactionView {
-    resources: ViewResources,
-
-    // The pending writes and their limits.
-    /// The total size of the values in pending writes.
-    written_bytes: usize,
-    written_keys: usize,
-    /// The memory of undeclared keys and of parts that has not been reserved yet.
-    unreserved_bytes: usize,
-    /// The number of Pub/Sub messages that have been published, which gives each a distinct key.
-    messages: usize,
-    /// Whether a job has a bulk delete, or has reached a limit that applies per transaction.
-    needs_own_commit: bool,
-
-    // How the store is read.
-    /// Whether the store keeps its data on this node, so that a read may finish without waiting.
-    reads_locally: bool,
-    /// The consistency of the next read. On a local store, only the first one is linearizable.
-    consistency: Consistency,
-    /// Whether no read was linearizable, so that only a write can validate the reads.
-    pub(super) may_be_stale: bool,
-    /// Whether the client has asked a cluster node for its own data, so that nothing is committed.
-    is_local_read: bool,
-    pub(crate) parts: PartState,
-    /// The snapshot that serves all reads except listings of keys, if there is one.
-    pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
-    /// The number of leading slots that were read from one snapshot.
-    pub(super) snapshot_slot_count: usize,
-    /// The keys that changed between reading their header and reading their value.
-    pub(super) torn: Vec<Key>,
-    /// Whether `load_undeclared` has added keys since the view was last validated.
-    has_undeclared_reads: bool,
-    /// Set if the view is on a blocking thread, where it can wait for the store.
-    pub(super) runtime: Option<Handle>,
-    pub(super) now: Timestamp,
-
-    // The running job.
-    /// The job's number, counted from 1. It stays 0 in a read that takes no locks.
-    job: usize,
-    pub(super) caller: Arc<Caller>,
-    /// Why the job must not commit.
-    pub(super) interruption: Option<AttemptOutcome>,
-    pub(super) usage: KeyUsage,
-    started: Option<Instant>,
-    time_limit: Option<Instant>,
-
-    // The entries.
-    pub(super) reservations: Vec<Reservation>,
-    slots: SlotTable,
-    undo_log: UndoLog,
+    slots: Slots,
+    reader: StoreReader,
+    validation: ReadValidation,
+    limits: ViewLimits,
+    current: CurrentTransaction,
+    part_cache: PartCache,
+    page_cache: PageCache,
     /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
+    now: Timestamp,
+    /// Whether the client has asked a cluster node for its own data, so that nothing is committed.
+    is_local_read: bool,
+    collections: CollectionSettings,
+    time_limits: &'static TimeLimits,
 }
 
-impl TransactionView {
+/// The changes that the transactions of a group have made to their view.
+pub(super) struct PendingCommit {
+    /// `None` if there is nothing to commit or validate. This fails if there are too many items.
+    pub(super) batch: Result<Option<WriteBatch>, BatchError>,
+    /// The keys that changed while the transactions ran.
+    pub(super) changed_keys: HashSet<Key>,
+    /// Whether the transactions have read parts of a collection, or many undeclared keys.
+    pub(super) has_read_on_demand: bool,
+    /// Whether the reads were not linearizable, so that only a write can validate them.
+    pub(super) may_be_stale: bool,
+    /// Whether a transaction must not share this commit with other transactions.
+    pub(super) needs_own_commit: bool,
+    /// The pages that are worth passing on to the next group.
+    pub(super) pages: CheckedPages,
+}
+
+impl Service {
+    /// Creates an empty view with capacity for this number of keys.
+    #[must_use]
     #[inline(always)]
-    pub(super) fn new(
-        resources: ViewResources,
-        caller: Arc<Caller>,
-        now: Timestamp,
-        keys: usize,
-    ) -> Self {
-        Self {
-            resources,
-            written_bytes: 0,
-            written_keys: 0,
-            unreserved_bytes: 0,
-            messages: 0,
-            reads_locally: false,
-            consistency: Consistency::Linearizable,
-            may_be_stale: false,
-            is_local_read: false,
-            parts: PartState::default(),
-            snapshot: None,
-            started: None,
-            needs_own_commit: false,
-            caller,
-            now,
-            runtime: None,
-            interruption: None,
-            torn: Vec::new(),
-            has_undeclared_reads: false,
-            snapshot_slot_count: 0,
-            job: 0,
-            usage: KeyUsage::default(),
-            time_limit: None,
-            reservations: Vec::new(),
-            slots: SlotTable::with_capacity(keys),
-            undo_log: UndoLog::default(),
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        TransactionView {
+            slots: Slots::with_capacity(keys),
+            reader: StoreReader::new(Arc::clone(&self.store)),
+            validation: ReadValidation::default(),
+            limits: ViewLimits::new(self.budget().clone(), self.limits()),
+            current: CurrentTransaction::new(Arc::clone(caller)),
+            part_cache: PartCache::default(),
+            page_cache: PageCache::new(Arc::clone(&self.shared_pages)),
             long_names: BTreeMap::new(),
+            now: self.store_clock(),
+            is_local_read: false,
+            collections: self.collections,
+            time_limits: self.limits().time,
         }
     }
+}
 
+/// What a running transaction can ask and declare, apart from its keys.
+impl TransactionView {
     /// Returns the store clock, which does not advance during a transaction. It decides what is
     /// visible, whereas `confirmed_time` decides what may be deleted.
     #[must_use]
@@ -167,39 +130,142 @@ impl TransactionView {
         self.now
     }
 
+    /// Returns those of the deadlines up to [`Self::now`] that have passed for good.
+    pub(crate) fn confirmed_time(&self) -> ConfirmedTime {
+        self.reader.store().confirmed_time().up_to(self.now)
+    }
+
     /// Returns the caller whose permissions apply.
     #[must_use]
     pub fn caller(&self) -> &Caller {
-        &self.caller
+        self.current.caller()
     }
 
     /// Returns the same caller as [`Self::caller`], for use while the view is borrowed.
     #[must_use]
     pub const fn shared_caller(&self) -> &Arc<Caller> {
-        &self.caller
+        self.current.caller()
     }
 
     /// Returns the time at which the transaction must stop because it is delaying others.
     #[must_use]
     pub const fn time_limit(&self) -> Option<Instant> {
-        self.time_limit
+        self.current.time_limit()
     }
 
     /// Returns the time limits of this node.
     #[must_use]
     pub const fn time_limits(&self) -> &'static TimeLimits {
-        self.resources.time_limits
+        self.time_limits
     }
 
     /// Returns when the running transaction or read began.
     pub fn started(&mut self) -> Instant {
-        *self.started.get_or_insert_with(Instant::now)
+        self.current.started()
     }
 
     /// Returns whether the transaction runs on a thread that may block, instead of an async worker.
     #[must_use]
     pub const fn is_on_thread(&self) -> bool {
-        self.runtime.is_some()
+        self.reader.is_on_thread()
+    }
+
+    /// Call this before work that may be slow or may block.
+    ///
+    /// # Errors
+    /// Fails on an async worker. The transaction is then rolled back and runs again on a thread.
+    pub fn require_thread(&mut self) -> Result<(), ViewError> {
+        // An empty read has no effect on a thread, and it interrupts a transaction on an async worker.
+        self.reader.wait_for(async { Ok(()) })
+    }
+
+    /// Sends a message to the other cluster nodes, if there are any, and returns their responses.
+    ///
+    /// # Errors
+    /// Fails like [`Self::require_thread`].
+    pub fn broadcast(
+        &mut self,
+        body: impl FnOnce() -> bytes::Bytes,
+    ) -> Result<Vec<bytes::Bytes>, ViewError> {
+        self.reader.broadcast(body)
+    }
+
+    /// Returns whether the current attempt will be discarded, so that further work is wasted.
+    #[must_use]
+    pub const fn is_interrupted(&self) -> bool {
+        self.reader.is_interrupted()
+    }
+
+    /// Lets the caller report its own error for a read that failed for lack of memory. The caller
+    /// must roll back the command that made the read.
+    pub fn take_memory_failure(&mut self) {
+        self.reader.take_memory_failure();
+    }
+
+    /// Declares that the client has asked for a stale read. A cluster node serves such a read from
+    /// its own data, even without a quorum, so the read must not need a commit.
+    pub fn allow_stale_result(&mut self) {
+        self.is_local_read = self.reader.store().cluster().is_some();
+    }
+
+    /// Reserves memory for data that the transaction builds.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted. The error is permanent if this transaction needs
+    /// most of the budget, because a retry would fail too.
+    pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
+        self.limits.reserve(&self.slots, bytes)
+    }
+
+    /// Returns the approximate memory that the view's entries and pending writes use.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.slots.memory_bytes()
+    }
+
+    /// Checks that a value or an element of a collection does not exceed `max_value_bytes`.
+    ///
+    /// # Errors
+    /// Fails if it is too large.
+    pub const fn check_value_size(&self, bytes: usize) -> Result<(), ServiceError> {
+        self.limits.check_value_size(bytes)
+    }
+
+    /// Returns whether `steps` operations on the values that were read could occupy an async worker
+    /// for too long.
+    #[must_use]
+    pub fn is_heavy(&self, steps: usize) -> bool {
+        is_heavy(steps, self.slots.bytes_read())
+    }
+
+    /// Returns a number that increases whenever the transaction writes.
+    #[must_use]
+    pub const fn write_count(&self) -> usize {
+        self.current.write_count()
+    }
+
+    /// Declares that all of the transaction's writes are deletes, pops or trims, which a full disk
+    /// does not stop. The batch does not show this, because a pop stores the pages that it changes.
+    pub const fn mark_as_removal(&mut self) {
+        self.current.mark_as_removal();
+    }
+
+    /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
+    /// This must be the last step of a transaction that succeeds.
+    pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {
+        self.current.attach_receipt(id, receipt);
+    }
+
+    /// Adds the commit's revision to a list, unless other transactions share that revision.
+    pub fn report_revision_to(&mut self, revisions: &CommitRevisions) {
+        self.current.report_revision_to(revisions);
+    }
+
+    /// Logs a bulk delete after the commit, because only then is its revision known.
+    pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
+        // An undo reverses the whole commit, so other transactions must not share it.
+        self.limits.require_own_commit();
+        self.current.audit_on_commit(audit);
     }
 
     /// Runs `step` under a savepoint, and rolls back its writes if it fails. Its reads are still
@@ -211,47 +277,228 @@ impl TransactionView {
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        let savepoint = self.undo_log.begin();
-        let written_bytes = self.written_bytes;
-        let written_keys = self.written_keys;
-
+        let savepoint = self.slots.savepoint();
         let result = step(self);
 
         if result.is_ok() {
-            self.undo_log.release(savepoint, &mut self.slots);
+            self.slots.release(savepoint);
         } else {
-            self.undo_log.roll_back(savepoint, &mut self.slots);
-            self.written_bytes = written_bytes;
-            self.written_keys = written_keys;
+            self.slots.roll_back(savepoint);
             // The cached pages may contain writes that were rolled back.
-            self.parts.pages.clear();
+            self.page_cache.forget_pages();
         }
         result
     }
+}
 
-    /// Prepares the view for the next job of its bundle.
-    pub(super) fn begin_job(
+/// The steps in which a group or a read fills a view, runs closures on it and finishes it.
+impl TransactionView {
+    /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
+    pub(super) fn declare(&mut self, key: &Key) -> bool {
+        self.slots.add_if_new(key)
+    }
+
+    /// Records the stored entry for a key.
+    #[inline]
+    pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
+        if let Some(entry) = &entry {
+            self.advance_time(entry.header.updated_at);
+        }
+        self.slots.insert(key, entry);
+    }
+
+    pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
+        for (key, entry) in keys.iter().zip(read.value) {
+            self.insert(key, entry);
+        }
+        self.limits.keep(read.reservation);
+    }
+
+    pub(super) fn keep_reservation(&mut self, reservation: Reservation) {
+        self.limits.keep(reservation);
+    }
+
+    pub(super) fn take_reservations(&mut self) -> Vec<Reservation> {
+        self.limits.take_reservations()
+    }
+
+    /// Declares that the inserted entries were read at one point in time.
+    pub(super) fn mark_as_read_together(&mut self) {
+        self.validation.record_common_read(self.slots.len());
+    }
+
+    /// Declares that the inserted entries were read without a read barrier.
+    pub(super) const fn mark_as_possibly_stale(&mut self) {
+        self.validation.mark_as_possibly_stale();
+    }
+
+    /// Declares that a key has changed since it was inserted.
+    pub(super) fn record_change(&mut self, key: Key) {
+        self.validation.record_change(key);
+    }
+
+    pub(super) fn allow_undeclared_reads(&mut self, barrier: ReadBarrier) {
+        self.reader.allow_undeclared_reads(barrier);
+    }
+
+    pub(super) fn use_snapshot(&mut self, snapshot: Arc<dyn StoreSnapshot>) {
+        self.reader.use_snapshot(snapshot);
+    }
+
+    pub(super) const fn has_snapshot(&self) -> bool {
+        self.reader.has_snapshot()
+    }
+
+    pub(super) fn set_runtime(&mut self, runtime: Option<Handle>) {
+        self.reader.set_runtime(runtime);
+    }
+
+    /// Like [`Self::is_heavy`], for operations that only copy the values of keys other than `parsed`.
+    /// That keeps `EXPIRE` of large values on the async worker, where many of them share a commit.
+    pub(super) fn is_heavy_write<'a>(
+        &self,
+        steps: usize,
+        parsed: impl Iterator<Item = &'a Key>,
+    ) -> bool {
+        // The parsed values are among all values, so this cheap check usually settles the question.
+        let bytes = self.slots.bytes_read();
+        if !is_heavy(steps, bytes) {
+            return false;
+        }
+        if bytes > INLINE_COPIED_BYTES_MAX {
+            return true;
+        }
+
+        let distinct = HashSet::from_iter(parsed).into_iter();
+        let parsed_bytes =
+            distinct.filter_map(|key| self.slots.find(key)).map(KeySlot::stored_bytes).sum();
+        is_heavy(steps, parsed_bytes)
+    }
+
+    /// Prepares the view for the next transaction of its group.
+    pub(super) fn begin_transaction(
         &mut self,
         caller: &Arc<Caller>,
         now: Instant,
         time_limit: Option<Instant>,
     ) {
-        if !Arc::ptr_eq(&self.caller, caller) {
-            self.caller = Arc::clone(caller);
+        self.current.begin_next(caller, now, time_limit);
+        self.reader.begin_transaction();
+    }
+
+    /// Starts the time limit of a read that takes no locks.
+    pub(super) const fn begin_read(&mut self) {
+        self.current.begin_read();
+    }
+
+    pub(super) fn take_usage(&mut self) -> KeyUsage {
+        self.current.take_usage()
+    }
+
+    pub(super) const fn take_interruption(&mut self) -> Option<Interruption> {
+        self.reader.take_interruption()
+    }
+
+    /// If a transaction has only read one stored entry, removes that read from the commit and returns
+    /// `true`. Such a read is already linearizable, so it does not have to wait for the commit. That
+    /// matters for scripts that only read, beside writes to a slow disk.
+    pub(super) fn try_detach_single_read(&mut self, usage: &KeyUsage) -> bool {
+        let [key] = &*usage.keys else { return false };
+        // The transaction has written, or may have seen an earlier one's uncommitted write.
+        if usage.writes > 0 || usage.may_see_others {
+            return false;
+        }
+        // The read may be outdated.
+        if self.validation.may_be_stale() || self.validation.has_failed() {
+            return false;
         }
 
-        self.job += 1;
-        self.started = Some(now);
-        self.time_limit = time_limit;
-        self.parts.slow_reads = 0;
+        let Some(slot) = self.slots.find_mut(key) else { return false };
+        slot.forget_use();
+        true
+    }
+
+    /// Builds the batch that commits the writes on the condition that all reads are still valid.
+    pub(super) fn into_commit(self) -> PendingCommit {
+        let slot_count = self.slots.len();
+        let mut name_writes = self.name_writes();
+        let mut items = self.slots.into_items();
+        items.append(&mut name_writes);
+
+        // Reads need no validation if they are known to show one state of the store.
+        let are_reads_consistent =
+            self.reader.has_snapshot() || self.validation.is_consistent(slot_count, items.len());
+        let only_reads = items.iter().all(|item| item.mutation == Mutation::Check);
+        let needs_no_batch = items.is_empty() || (only_reads && are_reads_consistent);
+        let batch =
+            if needs_no_batch { Ok(None) } else { WriteBatch::last_of_each(items).map(Some) };
+
+        // The next group can reuse the pages of a remote store. Local pages are cheap to read
+        // again. If the store has no common snapshot, each page needs its own condition.
+        let keeps_pages = !self.reader.reads_locally() && self.reader.has_common_snapshot();
+
+        PendingCommit {
+            batch,
+            has_read_on_demand: self.validation.has_read_on_demand(),
+            may_be_stale: self.validation.may_be_stale(),
+            changed_keys: self.validation.into_changed_keys(),
+            needs_own_commit: self.limits.needs_own_commit(),
+            pages: if keeps_pages { self.page_cache.into_pages() } else { CheckedPages::default() },
+        }
+    }
+
+    /// Returns the keys of a batch whose conditions fail for the entries in this view.
+    pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
+        batch.items().iter().filter(|item| !self.satisfies(item)).map(|item| item.key.clone())
+    }
+
+    fn satisfies(&self, item: &Item) -> bool {
+        let header = self.stored_entry(&item.key).map(|entry| &entry.header);
+        item.condition.is_none_or(|condition| condition.holds(header))
+    }
+
+    /// Returns whether a read without locks has seen one state of the store since the last call. If
+    /// it has, the inner pages of its collections are shared with later reads.
+    pub(super) async fn validate_read(&mut self) -> Result<bool, ServiceError> {
+        let is_valid = self.validation.validate(&self.slots, &self.reader).await?;
+        self.page_cache.finish_read(is_valid);
+        Ok(is_valid)
+    }
+
+    /// Returns whether a read on a snapshot must still be repeated as a transaction.
+    pub(super) const fn needs_commit(&self) -> bool {
+        self.validation.has_failed()
+    }
+
+    /// Returns the keys in the view, except for parts.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        self.slots.keys()
+    }
+
+    /// Moves the view's time up to that of a write that it has seen, unless that write has a
+    /// timestamp from a clock that was wrong.
+    fn advance_time(&mut self, written_at: Timestamp) {
+        if written_at > self.now && !self.is_from_before_clock_correction(written_at) {
+            self.now = written_at;
+        }
+    }
+
+    /// Returns whether a timestamp is so far ahead that the store clock must have been moved back
+    /// since. That follows only if the store orders the timestamps of all keys.
+    fn is_from_before_clock_correction(&self, written_at: Timestamp) -> bool {
+        let store = self.reader.store();
+        if !store.capabilities().store_wide_order {
+            return false;
+        }
+
+        let Some(now) = store.time() else { return false };
+        written_at.as_micros().saturating_sub(now.as_micros()) > CLOCK_TOLERANCE_MICROS
     }
 }
 
-fn revision_of(entry: Option<&Entry>) -> Option<Revision> {
-    entry.map(|entry| entry.header.revision)
-}
-
-#[inline]
-fn is_paged_entry(entry: &Entry) -> bool {
-    is_paged_head(entry.media_type.as_ref(), entry.value.as_deref().unwrap_or_default())
+/// Assumes that each step processes all parsed values, after all steps have enlarged them.
+const fn is_heavy(steps: usize, parsed_bytes: usize) -> bool {
+    let bytes_per_step = parsed_bytes.saturating_add(steps.saturating_mul(GROWTH_BYTES_PER_STEP));
+    parsed_bytes > INLINE_READ_BYTES_MAX
+        || steps.saturating_mul(bytes_per_step) > INLINE_WORK_BYTES_MAX
 }

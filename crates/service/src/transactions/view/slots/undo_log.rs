@@ -1,7 +1,7 @@
 //! The undo log that implements the nested savepoints of a transaction. It has at most one record
 //! per key and open savepoint, however often the transaction overwrites the key.
 
-use super::slot::{KeySlot, PendingWrite};
+use super::{KeySlot, PendingWrite};
 
 #[derive(Default)]
 pub(super) struct UndoLog {
@@ -18,16 +18,16 @@ struct UndoRecord {
 }
 
 /// An open savepoint, which is the index of its first record.
-pub(super) struct Savepoint(usize);
+pub(super) struct UndoPosition(usize);
 
 impl UndoLog {
-    pub(super) const fn begin(&mut self) -> Savepoint {
+    pub(super) const fn begin(&mut self) -> UndoPosition {
         self.depth += 1;
-        Savepoint(self.records.len())
+        UndoPosition(self.records.len())
     }
 
     /// Replaces the pending write of a slot.
-    pub(crate) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
+    pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
         let Some(slot) = slots.get_mut(index) else { return };
         let previous = std::mem::replace(&mut slot.change, change);
         let saved_at_depth = std::mem::replace(&mut slot.saved_at_depth, self.depth);
@@ -40,7 +40,7 @@ impl UndoLog {
 
     /// Keeps the changes since the innermost savepoint. The enclosing savepoint inherits the
     /// records of the slots that it has not saved yet.
-    pub(crate) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
+    pub(super) fn release(&mut self, UndoPosition(start): UndoPosition, slots: &mut [KeySlot]) {
         self.depth -= 1;
 
         // Each slot has one record here, so `swap_remove` may change their order.
@@ -60,7 +60,7 @@ impl UndoLog {
     }
 
     /// Undoes the changes since the innermost savepoint.
-    pub(super) fn roll_back(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
+    pub(super) fn roll_back(&mut self, UndoPosition(start): UndoPosition, slots: &mut [KeySlot]) {
         self.depth -= 1;
         for record in self.records.drain(start..) {
             if let Some(slot) = slots.get_mut(record.slot) {

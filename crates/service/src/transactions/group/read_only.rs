@@ -1,0 +1,105 @@
+//! Checks the batch of a group that has only read. Such a batch consists of conditions, which can
+//! usually be checked without a write.
+//!
+//! A transaction that has only read may still ask to rewrite keys unchanged, so that earlier writes
+//! conflict (`TransactionView::fence_earlier_writes`). A store that accepts no writes rejects those
+//! earlier writes too, so the reads then only have to be validated. After a timeout or an overload,
+//! an earlier write may still commit, so the reads fail.
+
+use foldhash::HashSet;
+use kvstore_storage::RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
+use kvstore_types::{Consistency, Item, Key, Mutation, WriteBatch, limits::READ_KEYS_MAX};
+
+use super::{
+    TransactionGroup,
+    attempt::{ReadSource, Verdict, declared_reads},
+};
+use crate::{
+    Caller, ServiceError,
+    collections::CheckedPages,
+    transactions::view::{ReadBarrier, TransactionView},
+};
+
+impl TransactionGroup {
+    /// Checks the conditions by reading their keys again. If the store cannot read them at one point
+    /// in time, the batch is submitted like a write, which also checks its conditions.
+    pub(super) async fn validate_reads(
+        &mut self,
+        batch: WriteBatch,
+        pages: CheckedPages,
+    ) -> Result<Verdict, ServiceError> {
+        let Some(view) = self.read_for_validation(&batch).await? else {
+            return self.write(batch, pages).await;
+        };
+
+        let changed_keys: HashSet<Key> = view.failed_conditions(&batch).collect();
+        // After a conflict, the next attempt runs on the entries that were just read.
+        self.source = ReadSource::Validation(view);
+        if changed_keys.is_empty() {
+            Ok(Verdict::Accepted)
+        } else {
+            Ok(Verdict::KeysChanged(changed_keys))
+        }
+    }
+
+    /// Reads the keys of a read-only batch at one point in time, which validates the batch without
+    /// a write. Returns `None` if the store cannot do that.
+    async fn read_for_validation(
+        &mut self,
+        batch: &WriteBatch,
+    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
+        let capabilities = self.service.store.capabilities();
+        let declared = declared_reads(&self.transactions).into_iter().map(|(key, _)| key);
+        let checked = batch.items().iter().map(|item| &item.key);
+        let keys: HashSet<&Key> = declared.chain(checked).collect();
+        if keys.len() > READ_KEYS_MAX || !capabilities.common_snapshot {
+            return Ok(None);
+        }
+
+        // Local data is recent enough, because the attempt has already made a linearizable read.
+        let is_local = capabilities.store_wide_order;
+        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+        let keys: Vec<Key> = keys.into_iter().cloned().collect();
+        let result = self.service.store.read_many(&keys, consistency).await;
+        let read = match result.map_err(ServiceError::from) {
+            Ok(read) => read,
+            Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+
+        let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
+        view.insert_all(&keys, read);
+        view.mark_as_read_together();
+        view.allow_undeclared_reads(ReadBarrier::Passed);
+        Ok(Some(view))
+    }
+
+    pub(super) async fn fence_or_validate(
+        &mut self,
+        batch: WriteBatch,
+        pages: CheckedPages,
+    ) -> Result<Verdict, ServiceError> {
+        let conditional_items = batch.items().iter().filter(|item| item.condition.is_some());
+        let checks = conditional_items.map(check_of).collect();
+
+        match self.write(batch, pages).await {
+            Err(error) if accepts_no_writes(&error) => {
+                let checks = WriteBatch::last_of_each(checks).map_err(|_| error)?;
+                self.validate_reads(checks, CheckedPages::default()).await
+            }
+            result => result,
+        }
+    }
+}
+
+fn check_of(item: &Item) -> Item {
+    Item { key: item.key.clone(), mutation: Mutation::Check, condition: item.condition }
+}
+
+/// A fence is admitted like a deletion, so a disk that rejects it rejects every write.
+fn accepts_no_writes(error: &ServiceError) -> bool {
+    !error.is_outcome_unknown()
+        && matches!(error.reason(), Some(DatabaseReadOnly | DataDamaged | DiskFull))
+}
