@@ -18,14 +18,18 @@ use kvstore_embedded::replication::{RESTORED_REVISIONS_SKIPPED, Replica, deliber
 use kvstore_storage::{OpenError, RecordId};
 use openraft::BasicNode;
 
-use crate::raft::{
-    codec::{
-        CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_stored_membership,
-        encode_stored_membership,
+use crate::{
+    raft::{
+        raft_log::{RaftLog, is_purged},
+        state_machine::StateMachine,
     },
-    raft_log::{RaftLog, is_purged},
-    raft_types::{Membership, StoredMembership},
-    state_machine::StateMachine,
+    raft_types::{
+        Membership, StoredMembership,
+        codec::{
+            CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_stored_membership,
+            encode_stored_membership,
+        },
+    },
 };
 
 /// Returns the Raft node ID, which is the first half of the data directory's identity.

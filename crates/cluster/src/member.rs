@@ -26,17 +26,18 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clock::ClusterClock,
     health::contacts::MemberContacts,
-    membership::{exclusion::ExclusionState, log_ends::LogEnds},
+    membership::exclusion::ExclusionState,
     raft::{
         leader::KnownLeader,
+        log_ends::LogEnds,
         quorum_log::QuorumLog,
-        raft_types::{RaftVote, StoredMembership},
         read_rounds::ReadRounds,
         replication_receiver::ReplicationReceiver,
+        snapshot::SnapshotManager,
         state_machine::{Raft, StateMachine},
         timing::RaftTiming,
     },
-    snapshot::SnapshotManager,
+    raft_types::{RaftVote, StoredMembership},
     transport::peers::Peers,
 };
 

@@ -7,8 +7,14 @@ use kvstore_embedded::replication::Replica;
 use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus, StoreState};
 use openraft::async_runtime::WatchReceiver as _;
 
-use super::node_status::{LeaderEligibility, NodeStatus, PeerReport};
-use crate::{member::LocalMember, raft::leader::KnownLeader, transport::messages::VERSION};
+use crate::{
+    member::LocalMember,
+    raft::leader::KnownLeader,
+    transport::{
+        messages::VERSION,
+        node_status::{LeaderEligibility, NodeStatus, PeerReport},
+    },
+};
 
 impl<E: Replica> LocalMember<E> {
     /// Returns this node's view of the cluster.

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::node_status::NodeStatus;
+use crate::transport::node_status::NodeStatus;
 
 /// A member's reply to a poll.
 pub(crate) struct MemberContact {

@@ -8,8 +8,7 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{StoreState, limits::RESERVE_FREE_BYTES_MIN};
 
-use super::node_status::LeaderEligibility;
-use crate::member::LocalMember;
+use crate::{member::LocalMember, transport::node_status::LeaderEligibility};
 
 /// The condition of this node's disk.
 pub(super) struct DiskHealth {

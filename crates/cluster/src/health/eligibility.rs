@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering;
 use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::RejectionReason;
 
-use super::node_status::LeaderEligibility;
-use crate::member::LocalMember;
+use crate::{member::LocalMember, transport::node_status::LeaderEligibility};
 
 impl<E: Replica> LocalMember<E> {
     /// Returns how suitable this node is as the leader.

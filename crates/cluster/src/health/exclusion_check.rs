@@ -6,9 +6,10 @@ use std::sync::Arc;
 use kvstore_embedded::replication::Replica;
 use tokio::time::timeout;
 
-use super::{contacts::MemberContact, node_status::NodeStatus};
+use super::contacts::MemberContact;
 use crate::{
     member::LocalMember, membership::exclusion::ExclusionCause, raft::timing::POLL_TIMEOUT,
+    transport::node_status::NodeStatus,
 };
 
 /// The cluster number of a node that has not joined a cluster.

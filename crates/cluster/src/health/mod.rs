@@ -9,7 +9,6 @@ mod eligibility;
 mod exclusion_check;
 pub(crate) mod gauges;
 pub(crate) mod monitor;
-pub(crate) mod node_status;
 mod polls;
 mod quorum_space;
 mod status;

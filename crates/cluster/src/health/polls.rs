@@ -14,14 +14,11 @@ use futures_util::future::join_all;
 use kvstore_embedded::replication::Replica;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    contacts::MemberContact,
-    exclusion_check::NO_CLUSTER,
-    node_status::{LeaderEligibility, NodeStatus},
-};
+use super::{contacts::MemberContact, exclusion_check::NO_CLUSTER};
 use crate::{
     member::LocalMember,
     raft::timing::{POLL_INTERVAL, POLL_TIMEOUT},
+    transport::node_status::{LeaderEligibility, NodeStatus},
 };
 
 impl<E: Replica> LocalMember<E> {

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{DiskShortage, StoreState};
 
-use super::{contacts::MemberContact, node_status::LeaderEligibility};
-use crate::{member::LocalMember, raft::quorum_log::ReplicaSpace};
+use super::contacts::MemberContact;
+use crate::{
+    member::LocalMember, raft::quorum_log::ReplicaSpace, transport::node_status::LeaderEligibility,
+};
 
 impl<E: Replica> LocalMember<E> {
     /// Updates the limits that apply while this node leads. `logged_bytes` is the amount that the

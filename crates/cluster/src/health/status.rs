@@ -10,8 +10,7 @@ use std::time::Duration;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{RejectionReason, StoreError, StoreState};
 
-use super::node_status::PeerReport;
-use crate::{member::LocalMember, raft::leader::KnownLeader};
+use crate::{member::LocalMember, raft::leader::KnownLeader, transport::node_status::PeerReport};
 
 impl<E: Replica> LocalMember<E> {
     /// Returns this node's state and a description of its problems.

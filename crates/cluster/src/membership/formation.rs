@@ -12,7 +12,7 @@ use kvstore_embedded::replication::Replica;
 use openraft::BasicNode;
 
 use super::changes::VoterChange;
-use crate::{health::node_status::NodeStatus, member::LocalMember, raft::timing::POLL_INTERVAL};
+use crate::{member::LocalMember, raft::timing::POLL_INTERVAL, transport::node_status::NodeStatus};
 
 impl<E: Replica> LocalMember<E> {
     /// Waits until this node is a member of a cluster, and bootstraps the cluster if this node has

@@ -5,5 +5,4 @@ pub(crate) mod changes;
 mod divergence;
 pub(crate) mod exclusion;
 mod formation;
-pub(crate) mod log_ends;
 mod upgrade_gate;

@@ -10,7 +10,10 @@ use kvstore_embedded::{
 use kvstore_storage::{OpenError, RecordId};
 use kvstore_types::FeedCursor;
 
-use crate::raft::{quorum_log::QuorumLog, raft_log::RaftLog, raft_types::entry_id};
+use crate::{
+    raft::{quorum_log::QuorumLog, raft_log::RaftLog},
+    raft_types::entry_id,
+};
 
 /// Advice for a node whose Raft log is missing or corrupt.
 const LOST_LOG_ADVICE: &str = "If the other nodes are serving without this one, move its data \

@@ -21,9 +21,8 @@ use crate::{
         catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, open_error, own_url,
         single_node_meta,
     },
-    raft::{
-        raft_log::check, raft_types::entry_id, state_machine::StateMachine, timing::RaftTiming,
-    },
+    raft::{raft_log::check, state_machine::StateMachine, timing::RaftTiming},
+    raft_types::entry_id,
     store::{ClusterStore, MembershipSettings, PeerAcceptor},
 };
 

@@ -10,7 +10,7 @@ use kvstore_embedded::replication::Replica;
 use openraft::{Instant as _, TokioInstant};
 use tokio::time::sleep;
 
-use crate::{health::node_status::LeaderEligibility, member::LocalMember};
+use crate::{member::LocalMember, transport::node_status::LeaderEligibility};
 
 /// Makes openraft ask for pre-votes first, so that an isolated node does not start a new term.
 const WITH_PRE_VOTE: bool = true;

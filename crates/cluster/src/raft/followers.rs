@@ -20,7 +20,7 @@ use openraft::{LogIdOptionExt as _, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::raft_types::{LogId, Types};
+use crate::raft_types::{LogId, Types};
 
 /// The way in which a follower is brought up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

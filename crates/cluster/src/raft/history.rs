@@ -10,11 +10,8 @@ use kvstore_embedded::replication::{
 use kvstore_types::FeedCursor;
 use openraft::EntryPayload;
 
-use super::{
-    codec::encoded,
-    raft_log::{RaftLog, is_purged},
-    raft_types::{RaftLogEntry, record_id},
-};
+use super::raft_log::{RaftLog, is_purged};
+use crate::raft_types::{RaftLogEntry, codec::encoded, record_id};
 
 impl ReadableLog for RaftLog {
     fn records(&self) -> Box<dyn HistoryReader + '_> {

@@ -12,8 +12,8 @@ use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, deliberat
 use openraft::{ServerState, async_runtime::WatchReceiver as _, metrics::RaftServerMetrics};
 use tokio::sync::watch;
 
-use super::{leader::KnownLeader, raft_types::Types, timing::RETRY_PAUSE};
-use crate::member::LocalMember;
+use super::{leader::KnownLeader, timing::RETRY_PAUSE};
+use crate::{member::LocalMember, raft_types::Types};
 
 impl<E: Replica> LocalMember<E> {
     /// Tracks the current leader until the node shuts down.

@@ -1,22 +1,22 @@
 //! Consensus: the Raft log, the state machine, elections, leadership and linearizable reads.
 
 mod availability;
-pub(crate) mod codec;
 mod election;
 pub(crate) mod followers;
 mod history;
 pub(crate) mod leader;
 mod leader_transfer;
 mod leadership;
-mod log_retention;
+pub(crate) mod log_ends;
+pub(crate) mod network;
 pub(crate) mod proposals;
 pub(crate) mod quorum_log;
 pub(crate) mod raft_log;
-pub(crate) mod raft_types;
 mod read_barrier;
 pub(crate) mod read_rounds;
 pub(crate) mod receipts;
 pub(crate) mod replication_receiver;
+pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 pub(crate) mod term_starts;
 pub(crate) mod timing;

@@ -10,7 +10,7 @@ use kvstore_embedded::replication::Replica;
 use kvstore_storage::EngineError;
 use kvstore_types::encoding::{Reader as _, Writer as _};
 
-use super::raft_types::LogId;
+use crate::raft_types::LogId;
 
 const META_NAME: &str = "term-starts";
 const TERMS_MAX: usize = 1_024;

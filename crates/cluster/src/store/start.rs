@@ -20,16 +20,18 @@ use crate::{
     clock::ClusterClock,
     health::gauges::describe_metrics,
     member::LocalMember,
-    membership::{exclusion::ExclusionState, log_ends::LogEnds},
+    membership::exclusion::ExclusionState,
     raft::{
         leader::KnownLeader,
+        log_ends::LogEnds,
+        network::PeerNetwork,
         quorum_log::QuorumLog,
         replication_receiver::ReplicationReceiver,
+        snapshot::SnapshotManager,
         state_machine::{Raft, StateMachine},
         timing::RaftTiming,
     },
-    snapshot::SnapshotManager,
-    transport::{handshake::HandshakeSecrets, network::PeerNetwork, peers::Peers},
+    transport::{handshake::HandshakeSecrets, peers::Peers},
 };
 
 impl<E: Replica> ClusterStore<E> {

@@ -4,7 +4,7 @@
 pub(crate) mod batch_codec;
 pub(crate) mod handshake;
 pub(crate) mod messages;
-pub(crate) mod network;
+pub(crate) mod node_status;
 pub(crate) mod peer_connection;
 pub(crate) mod peers;
 mod request_handler;

@@ -33,9 +33,9 @@ use super::{
 use crate::{
     member::LocalMember,
     membership::changes::decode_change,
-    raft::{
+    raft_types::{
+        LogId, Types,
         codec::{encoded, put_vote},
-        raft_types::{LogId, Types},
     },
 };
 

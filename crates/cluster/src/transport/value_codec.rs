@@ -7,7 +7,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use crate::raft::codec::decode_utf8;
+use crate::raft_types::codec::decode_utf8;
 
 pub(crate) type DecodeResult<T> = Result<T, DecodeError>;
 

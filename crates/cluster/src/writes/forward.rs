@@ -23,10 +23,10 @@ use super::submission::{Submission, SubmissionResult, unknown};
 use crate::{
     member::LocalMember,
     raft::{
-        codec::encoded,
         receipts::{LoggedOutcome, PendingReceipt},
         timing::RETRY_PAUSE,
     },
+    raft_types::codec::encoded,
     transport::{
         batch_codec::WriteReply,
         messages::{REVOKE, TRACKED, encode_tracked, put_forward_id},

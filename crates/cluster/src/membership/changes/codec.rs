@@ -7,7 +7,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use crate::raft::codec::{decode_utf8, encoded};
+use crate::raft_types::codec::{decode_utf8, encoded};
 
 // The tags of the encoded changes. Each is followed by a node ID.
 const ADD: u8 = 0;

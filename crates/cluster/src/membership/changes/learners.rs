@@ -12,10 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     member::LocalMember,
-    raft::{
-        raft_types::Types,
-        timing::{POLL_INTERVAL, RETRY_PAUSE},
-    },
+    raft::timing::{POLL_INTERVAL, RETRY_PAUSE},
+    raft_types::Types,
 };
 
 /// The maximum time for a new node to catch up.

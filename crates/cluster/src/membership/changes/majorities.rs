@@ -9,12 +9,10 @@ use kvstore_embedded::replication::Replica;
 use kvstore_storage::StoreState;
 
 use crate::{
-    health::{
-        contacts::MemberContact,
-        node_status::{LeaderEligibility, NodeStatus},
-    },
+    health::contacts::MemberContact,
     member::LocalMember,
-    raft::raft_types::StoredMembership,
+    raft_types::StoredMembership,
+    transport::node_status::{LeaderEligibility, NodeStatus},
 };
 
 #[derive(Clone, Copy)]

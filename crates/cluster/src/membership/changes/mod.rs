@@ -18,10 +18,13 @@ use tokio::time::{Instant, sleep, timeout};
 use self::codec::encode_change;
 pub(crate) use self::{codec::decode_change, majorities::VoterChange};
 use crate::{
-    health::node_status::NodeStatus,
     member::LocalMember,
-    raft::{leader::KnownLeader, raft_types::StoredMembership, timing::RETRY_PAUSE},
-    transport::{messages::CHANGE_MEMBERS, peer_connection::CallError, peers::ConnectionPurpose},
+    raft::{leader::KnownLeader, timing::RETRY_PAUSE},
+    raft_types::StoredMembership,
+    transport::{
+        messages::CHANGE_MEMBERS, node_status::NodeStatus, peer_connection::CallError,
+        peers::ConnectionPurpose,
+    },
 };
 
 /// The result of passing a change to the leader.

@@ -15,10 +15,10 @@ use openraft::EntryPayload;
 
 use crate::{
     member::LocalMember,
-    raft::{
+    raft::term_starts,
+    raft_types::{
+        LogId, RaftLogEntry, RaftVote,
         codec::{encoded, put_log_id, put_position, take_log_id, take_position},
-        raft_types::{LogId, RaftLogEntry, RaftVote},
-        term_starts,
     },
     transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
 };

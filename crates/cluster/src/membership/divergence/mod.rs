@@ -20,9 +20,9 @@ use openraft::{
 };
 
 use crate::{
-    health::node_status::NodeStatus,
     member::LocalMember,
-    raft::raft_types::{LogId, Types, entry_id},
+    raft_types::{LogId, Types, entry_id},
+    transport::node_status::NodeStatus,
 };
 
 impl<E: Replica> LocalMember<E> {

@@ -4,8 +4,8 @@ use kvstore_embedded::replication::Replica;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::{
-    health::node_status::{LeaderEligibility, NodeStatus},
     member::LocalMember,
+    transport::node_status::{LeaderEligibility, NodeStatus},
 };
 
 /// The maximum number of entries that a successor may lack. The leader accepts no writes until the

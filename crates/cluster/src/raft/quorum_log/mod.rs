@@ -27,10 +27,10 @@ use self::revocations::Revocations;
 use super::{
     proposals::{ProposalOutcome, ProposalTracker},
     raft_log::RaftLog,
-    raft_types::{RaftProposal, committed_leader},
     receipts::add_receipts,
     state_machine::Raft,
 };
+use crate::raft_types::{RaftProposal, committed_leader};
 
 /// The least free space among the followers that a commit needs, as of the last poll.
 #[derive(Clone, Copy)]

@@ -20,9 +20,9 @@ use kvstore_types::{DecodeError, encoding::Reader as _};
 use openraft::LogIdOptionExt as _;
 
 use super::update::{FORMAT, RecordLocation, RecordSpan};
-use crate::raft::{
+use crate::raft_types::{
+    LogId, RaftLogEntry, RaftVote,
     codec::{self, EncodedEntry, entry_indexes, take_values},
-    raft_types::{LogId, RaftLogEntry, RaftVote},
 };
 
 pub(super) struct LogFiles(LogReader);

@@ -4,7 +4,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::contents::LogContents;
-use crate::raft::raft_types::RaftVote;
+use crate::raft_types::RaftVote;
 
 #[derive(Default)]
 pub(super) struct LogState {

@@ -48,10 +48,8 @@ use self::{
     contents::LogContents, files::LogFiles, log_state::LogState, update::LogUpdate,
     verify::verify_and_find_end, writer::RaftLogWriter,
 };
-use super::{
-    followers::FollowerTracker,
-    raft_types::{LogId, RaftVote},
-};
+use super::followers::FollowerTracker;
+use crate::raft_types::{LogId, RaftVote};
 
 /// The maximum memory used to cache synced entries, regardless of the memory budget.
 const RECENT_BYTES_MAX: u64 = 16 << 20;

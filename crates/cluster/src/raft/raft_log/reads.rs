@@ -5,7 +5,7 @@ use std::{io, ops::Range};
 use kvstore_embedded::replication::deliberate_bug;
 
 use super::{RaftLog, contents::LogContents};
-use crate::raft::raft_types::RaftLogEntry;
+use crate::raft_types::RaftLogEntry;
 
 impl RaftLog {
     /// Reads one chunk of entries from the start of `range`.

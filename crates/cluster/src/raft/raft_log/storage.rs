@@ -17,7 +17,7 @@ use openraft::{
 };
 
 use super::{RaftLog, contents::LogContents, update::LogUpdate};
-use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
+use crate::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
 impl RaftLog {
     /// Reads the first chunk of `unread`, and returns it with the range that remains.

@@ -17,10 +17,9 @@ use openraft::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::{
-    quorum_log::QuorumLog,
+use crate::{
+    raft::{quorum_log::QuorumLog, state_machine::StateMachine},
     raft_types::{RaftLogEntry, RaftProposal, Types, log_id},
-    state_machine::StateMachine,
 };
 
 const IDENTITY: &str = "0123456789abcdef0123456789abcdef";

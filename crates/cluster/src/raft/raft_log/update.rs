@@ -3,7 +3,7 @@
 use kvstore_embedded::replication::LogOffset;
 use openraft::storage::IOFlushed;
 
-use crate::raft::raft_types::{LogId, RaftLogEntry, Types};
+use crate::raft_types::{LogId, RaftLogEntry, Types};
 
 /// The format version, which is the first byte of a record's headers.
 pub(super) const FORMAT: u8 = 3;

@@ -6,7 +6,7 @@ use kvstore_embedded::replication::{AppliedPosition, LogReader, StoredHighWaterM
 use openraft::LogIdOptionExt as _;
 
 use super::{contents::LogContents, files::LogFiles};
-use crate::raft::raft_types::LogId;
+use crate::raft_types::LogId;
 
 /// Every entry is decoded in order to verify it, but none is cached.
 const NO_CACHE_BYTES: u64 = 0;

@@ -27,7 +27,7 @@ use super::{
     log_state::LogState,
     update::{FORMAT, LogUpdate},
 };
-use crate::raft::codec;
+use crate::raft_types::codec;
 
 /// The delay before an append is retried while the disk is full.
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);

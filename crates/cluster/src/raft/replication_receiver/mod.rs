@@ -22,10 +22,10 @@ use tokio::{
 
 use super::{
     raft_log::{BacklogCause, RaftLog},
-    raft_types::{RaftVote, Types},
+    snapshot::RaftSnapshot,
     state_machine::Raft,
 };
-use crate::snapshot::RaftSnapshot;
+use crate::raft_types::{RaftVote, Types};
 
 /// How long an append request waits for a backlog to clear before it is rejected. The leader cannot
 /// purge entries that an in-flight request may need, so an unlimited wait could fill the leader's

@@ -14,15 +14,16 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    membership::log_ends::LogEnds,
     raft::{
+        log_ends::LogEnds,
+        network::PeerNetwork,
         quorum_log::QuorumLog,
-        raft_types::{LogId, RaftLogEntry, RaftProposal, SnapshotMeta, entry_id, log_id},
+        snapshot::{SnapshotData, SnapshotManager},
         state_machine::StateMachine,
         timing::RaftTiming,
     },
-    snapshot::{SnapshotData, SnapshotManager},
-    transport::{handshake::HandshakeSecrets, network::PeerNetwork, peers::Peers},
+    raft_types::{LogId, RaftLogEntry, RaftProposal, SnapshotMeta, entry_id, log_id},
+    transport::{handshake::HandshakeSecrets, peers::Peers},
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);

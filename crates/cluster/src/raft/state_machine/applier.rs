@@ -22,16 +22,17 @@ use tokio::sync::watch;
 use crate::{
     features::{ClusterFeature, EnabledFeatures, FEATURES},
     raft::{
+        proposals::ProposalTracker, receipts::ReceiptTracker, snapshot::SnapshotManager,
+        term_starts,
+    },
+    raft_types::{
+        LogId, Membership, RaftLogEntry, StoredMembership,
         codec::{
             CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_cluster_number,
             decode_stored_membership, encode_stored_membership,
         },
-        proposals::ProposalTracker,
-        raft_types::{LogId, Membership, RaftLogEntry, StoredMembership, record_id},
-        receipts::ReceiptTracker,
-        term_starts,
+        record_id,
     },
-    snapshot::SnapshotManager,
 };
 
 const NEVER: Timestamp = Timestamp::from_micros(i64::MAX);

@@ -14,12 +14,11 @@ use kvstore_types::Timestamp;
 use tokio::sync::watch;
 
 use self::{applier::Applier, skipped_entries::hide_skipped_entries};
-use super::{
-    proposals::ProposalTracker,
+use super::{proposals::ProposalTracker, receipts::ReceiptTracker, snapshot::SnapshotManager};
+use crate::{
+    features::EnabledFeatures,
     raft_types::{RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id},
-    receipts::ReceiptTracker,
 };
-use crate::{features::EnabledFeatures, snapshot::SnapshotManager};
 
 /// This node's Raft instance.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;

@@ -10,8 +10,8 @@ use openraft::{
 
 use super::StateMachine;
 use crate::{
-    raft::raft_types::{LogId, SnapshotMeta, StoredMembership, Types},
-    snapshot::{RaftSnapshot, SnapshotData},
+    raft::snapshot::{RaftSnapshot, SnapshotData},
+    raft_types::{LogId, SnapshotMeta, StoredMembership, Types},
 };
 
 impl RaftStateMachine<Types> for StateMachine {

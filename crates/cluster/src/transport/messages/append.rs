@@ -7,12 +7,12 @@ use kvstore_types::{
 };
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
-use crate::raft::{
+use crate::raft_types::{
+    LogId, Types,
     codec::{
         self, EncodedEntry, encoded, entry_indexes, put_log_id, put_vote, take_log_id,
         take_required_vote,
     },
-    raft_types::{LogId, Types},
 };
 
 /// Encodes an append request. `known_end` is the last committed entry that the recipient is known

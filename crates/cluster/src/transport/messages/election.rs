@@ -11,9 +11,9 @@ use kvstore_types::{
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::append::take_known_end;
-use crate::raft::{
+use crate::raft_types::{
+    LogId, RaftVote, Types,
     codec::{encoded, put_log_id, put_vote, take_log_id, take_required_vote},
-    raft_types::{LogId, RaftVote, Types},
 };
 
 pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>) -> Bytes {

@@ -8,9 +8,10 @@ use openraft::{
 };
 
 use super::*;
-use crate::raft::{
+use crate::raft_types::{
+    RaftLogEntry, RaftVote,
     codec::{encoded, put_log_id, put_vote},
-    raft_types::{RaftLogEntry, RaftVote, log_id},
+    log_id,
 };
 
 #[test]

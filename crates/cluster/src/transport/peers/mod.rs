@@ -27,9 +27,10 @@ use self::{connector::Connector, directory::PeerDirectory};
 use super::{
     handshake::HandshakeSecrets,
     messages::NODE_STATUS,
+    node_status::NodeStatus,
     peer_connection::{BoxStream, CallError, PeerConnection, PeerEndpoint},
 };
-use crate::{features::EnabledFeatures, health::node_status::NodeStatus};
+use crate::features::EnabledFeatures;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

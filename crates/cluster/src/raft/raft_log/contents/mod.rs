@@ -23,7 +23,7 @@ use super::{
     sync_times::SyncTimes,
     update::{LogUpdate, RecordLocation, RecordSpan},
 };
-use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
+use crate::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
 /// The target size of a chunk of entries that is read or sent at once. A chunk ends with the entry
 /// that reaches this size. A leader holds one chunk in memory per follower.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use openraft::EntryPayload;
 
-use crate::raft::raft_types::{LogId, RaftLogEntry};
+use crate::raft_types::{LogId, RaftLogEntry};
 
 /// Consecutive entries that reach up to the end of the log.
 #[derive(Default)]

@@ -22,7 +22,7 @@ use kvstore_types::encoding::Reader as _;
 use parking_lot::Mutex;
 
 use super::snapshot_dir::{SnapshotDir, invalid_data};
-use crate::raft::codec::decode_utf8;
+use crate::raft_types::codec::decode_utf8;
 
 /// Both sides abandon a transfer if no chunk arrives for this long.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);

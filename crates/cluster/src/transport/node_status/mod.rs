@@ -16,9 +16,9 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use crate::raft::{
+use crate::raft_types::{
+    LogId,
     codec::{decode_utf8, put_log_id, put_position, take_log_id, take_position},
-    raft_types::LogId,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,17 +17,17 @@ use openraft::{
 use tokio::time::timeout;
 
 use super::{
-    messages::{self, APPEND, PRE_VOTE, TRANSFER_LEADER, VOTE},
-    peer_connection::CallError,
-    peers::{ConnectionPurpose, Peers},
+    log_ends::LogEnds,
+    raft_log::RaftLog,
+    snapshot::{RaftSnapshot, SnapshotData, SnapshotManager, SnapshotRecipient},
 };
 use crate::{
-    membership::log_ends::LogEnds,
-    raft::{
-        raft_log::RaftLog,
-        raft_types::{RaftVote, Types},
+    raft_types::{RaftVote, Types},
+    transport::{
+        messages::{self, APPEND, PRE_VOTE, TRANSFER_LEADER, VOTE},
+        peer_connection::CallError,
+        peers::{ConnectionPurpose, Peers},
     },
-    snapshot::{RaftSnapshot, SnapshotData, SnapshotManager, SnapshotRecipient},
 };
 
 /// Creates a [`RaftClient`] for each peer.

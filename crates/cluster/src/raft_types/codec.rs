@@ -35,9 +35,7 @@ use kvstore_types::{
 };
 use openraft::{BasicNode, EntryPayload, entry::RaftEntry as _, impls::leader_id_std::LeaderId};
 
-use super::raft_types::{
-    LogId, Membership, RaftLogEntry, RaftProposal, RaftVote, StoredMembership, log_id,
-};
+use super::{LogId, Membership, RaftLogEntry, RaftProposal, RaftVote, StoredMembership, log_id};
 
 /// The engine metadata key for the membership.
 pub(crate) const MEMBERSHIP_META_KEY: &str = "membership";

@@ -1,6 +1,8 @@
 //! The openraft type configuration, which defines the payload of a log entry and the type of node
 //! IDs.
 
+pub(crate) mod codec;
+
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;

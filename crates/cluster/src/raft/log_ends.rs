@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::raft::raft_types::{LogId, log_id};
+use crate::raft_types::{LogId, log_id};
 
 pub(crate) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,

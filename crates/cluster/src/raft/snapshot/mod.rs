@@ -32,14 +32,15 @@ use self::{
     inbox::SnapshotInbox,
     snapshot_dir::{SnapshotDir, invalid_data},
 };
+use super::raft_log::RaftLog;
 use crate::{
-    raft::{
+    raft_types::{
+        LogId, RaftVote, SnapshotMeta, StoredMembership, Types,
         codec::{
             MEMBERSHIP_META_KEY, decode_stored_membership, encode_stored_membership, encoded,
             put_log_id, put_vote, take_log_id, take_required_vote,
         },
-        raft_log::RaftLog,
-        raft_types::{LogId, RaftVote, SnapshotMeta, StoredMembership, Types, entry_id},
+        entry_id,
     },
     transport::messages::{SNAPSHOT_END, SNAPSHOT_OFFER},
 };

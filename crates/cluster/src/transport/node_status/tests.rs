@@ -1,7 +1,7 @@
 //! Tests for the encoding of `NodeStatus` across message versions.
 
 use super::*;
-use crate::raft::raft_types::log_id;
+use crate::raft_types::log_id;
 
 fn node_status() -> NodeStatus {
     let peer = PeerReport {
