@@ -1,42 +1,70 @@
-//! Builds this node's view of the cluster from Raft's membership and the last poll response
-//! (*contact*) of each other member. Nothing in this module waits for a disk or a peer.
+//! Builds this node's view of the cluster from Raft's membership and the last poll reply of each
+//! other member. Nothing in this module waits for a disk or a peer.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus, StoreState};
 use openraft::async_runtime::WatchReceiver as _;
 
+use super::poll_replies::PollReplies;
 use crate::{
-    member::LocalMember,
-    raft::leader::KnownLeader,
-    transport::{
-        messages::VERSION,
-        node_status::{LeaderEligibility, NodeStatus, PeerReport},
-    },
+    raft::{quorum_log::QuorumLog, state_machine::Raft},
+    resources::Resources,
+    role::{leadership::Leadership, lifecycle::Lifecycle},
+    transport::{node_status::LeaderEligibility, peers::Peers},
 };
 
-impl<E: Replica> LocalMember<E> {
-    /// Returns this node's view of the cluster.
-    pub(crate) fn cluster_status(&self) -> ClusterStatus {
-        self.cluster_view(Some(self.health()))
+/// Describes all members. It has no state of its own.
+pub(crate) struct ClusterView<E: Replica> {
+    id: u64,
+    engine: Arc<E>,
+    raft: Raft,
+    log: Arc<QuorumLog>,
+    peers: Arc<Peers>,
+    lifecycle: Arc<Lifecycle>,
+    leadership: Arc<Leadership<E>>,
+    poll_replies: Arc<PollReplies>,
+}
+
+impl<E: Replica> ClusterView<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        lifecycle: &Arc<Lifecycle>,
+        leadership: &Arc<Leadership<E>>,
+        poll_replies: &Arc<PollReplies>,
+    ) -> Self {
+        Self {
+            id: resources.id,
+            engine: Arc::clone(&resources.engine),
+            raft: resources.raft.clone(),
+            log: Arc::clone(&resources.log),
+            peers: Arc::clone(&resources.peers),
+            lifecycle: Arc::clone(lifecycle),
+            leadership: Arc::clone(leadership),
+            poll_replies: Arc::clone(poll_replies),
+        }
     }
 
     /// Returns whether a majority of the voters is available, as far as this node can tell.
-    pub(crate) fn sees_majority(&self) -> bool {
-        self.view_without_own_health().has_majority()
+    pub(super) fn sees_majority(&self) -> bool {
+        self.without_own_health().has_majority()
     }
 
-    /// [`Self::health`] depends on the view, so it needs one that does not call it again.
-    fn view_without_own_health(&self) -> ClusterStatus {
-        self.cluster_view(None)
+    /// This node's health depends on the view, so it needs a view that leaves that health out.
+    pub(crate) fn without_own_health(&self) -> ClusterStatus {
+        self.build(None)
     }
 
-    fn cluster_view(&self, mut own_health: Option<(StoreState, Option<String>)>) -> ClusterStatus {
+    /// Returns the status of all members, in which this node has `own_health`.
+    pub(crate) fn build(
+        &self,
+        mut own_health: Option<(StoreState, Option<String>)>,
+    ) -> ClusterStatus {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
         // Raft's own view of the leader is out of date while Raft waits for a stalled disk.
-        let has_leader = *self.leader.borrow() != KnownLeader::None;
+        let has_leader = self.leadership.has_leader();
 
         let mut nodes = Vec::new();
         for (&id, node) in metrics.membership_config.nodes() {
@@ -76,8 +104,8 @@ impl<E: Replica> LocalMember<E> {
         health: Option<(StoreState, Option<String>)>,
     ) {
         member.last_contact = Some(Duration::ZERO);
-        member.is_excluded = self.exclusion.rejection_reason().is_some();
-        member.lag = self.contacts.lag(self.engine.applied().number);
+        member.is_excluded = self.lifecycle.exclusion().rejection_reason().is_some();
+        member.lag = self.poll_replies.lag(self.engine.applied().number);
 
         if let Some((state, problem)) = health {
             member.state = Some(state);
@@ -86,14 +114,14 @@ impl<E: Replica> LocalMember<E> {
     }
 
     fn fill_peer_status(&self, member: &mut MemberStatus) {
-        let contact = self.contacts.last(member.id);
-        member.last_contact = contact.as_ref().map(|contact| contact.at.elapsed());
-        member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.node.applied));
+        let reply = self.poll_replies.last(member.id);
+        member.last_contact = reply.as_ref().map(|reply| reply.at.elapsed());
+        member.lag = reply.as_ref().and_then(|reply| self.poll_replies.lag(reply.node.applied));
 
-        if let Some(contact) = contact
+        if let Some(reply) = reply
             && member.is_reachable()
         {
-            let node = &contact.node;
+            let node = &reply.node;
             member.state = Some(node.state);
             member.is_excluded = node.eligibility == LeaderEligibility::Excluded;
             member.problem = node.problem.clone();
@@ -105,43 +133,6 @@ impl<E: Replica> LocalMember<E> {
                 Some(cause) => format!("the node is not responding: {cause}"),
                 None => "the node is not responding".to_owned(),
             });
-        }
-    }
-
-    /// Returns this node's response to a poll.
-    pub(crate) fn node_status(&self) -> NodeStatus {
-        let ClusterStatus { term, nodes, .. } = self.view_without_own_health();
-        let peers = nodes.into_iter().filter(|node| node.id != self.id).map(|node| PeerReport {
-            is_reachable: node.is_reachable(),
-            dial_error: self.peers.dial_error(node.id),
-            // This is the last committed entry that the peer is known to have had on disk.
-            durable: self.log_ends.get(node.id),
-            id: node.id,
-            url: node.url,
-        });
-
-        let (state, problem) = self.health();
-        let (applied, position) = self.state.applied_position();
-
-        NodeStatus {
-            id: self.id,
-            is_member: !self.log.raft_log.is_new(),
-            applied,
-            configured_urls: self.configured_urls.clone(),
-            cluster_time: self.local_writer().map(|writer| writer.time.underlying_time()),
-            cluster: self.cluster_number(),
-            members: self.membership().nodes().map(|(id, _)| *id).collect(),
-            version: VERSION,
-            state,
-            problem,
-            eligibility: self.eligibility(),
-            term,
-            wall: self.clock.local_clock.wall(),
-            position,
-            durable: self.last_durable_entry(),
-            peers: peers.collect(),
-            sync_delay: self.log.raft_log.sync_delay(),
-            free_bytes: self.engine.free_bytes(),
         }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn describe_metrics() {
 /// Publishes the cluster metrics. `published_urls` contains the member URLs from the previous call.
 /// A time series cannot be removed, so the series of a former member are set to NaN, which does not
 /// trigger alerts.
-pub(super) fn publish(
+pub(crate) fn publish(
     cluster: &ClusterStatus,
     sync_delay: Duration,
     published_urls: &mut BTreeSet<String>,

@@ -1,5 +1,5 @@
-//! Purges the files of the Raft log that the retention policy (`policy/mod.rs`) no longer needs. The
-//! node's maintenance loop calls this once a second.
+//! Purges the files of the Raft log that the retention policy (`policy/mod.rs`) no longer needs.
+//! The node's maintenance loop calls this once a second.
 //!
 //! Every `end` in this module is exclusive. Log indexes start at 0, so an end is also a number of
 //! entries.
@@ -12,21 +12,50 @@ use std::{
 };
 
 use kvstore_embedded::{
-    DiskUsage,
+    ChangeRetention, DiskUsage,
     replication::{Replica, reserve},
 };
 use openraft::{LogIdOptionExt as _, async_runtime::WatchReceiver as _};
 
 use self::policy::RetentionInputs;
-use crate::member::LocalMember;
+use crate::{
+    raft::{
+        quorum_log::QuorumLog,
+        snapshot::SnapshotManager,
+        state_machine::{Raft, StateMachine},
+    },
+    resources::Resources,
+};
 
-/// How long to wait for Raft to build a snapshot. After a timeout, the next round tries again.
+/// How long to wait for Raft to build a snapshot. After a timeout, the next call tries again.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_millis(100);
 
-impl<E: Replica> LocalMember<E> {
+/// Applies the retention policy to this node's Raft log.
+pub(crate) struct LogRetention<E: Replica> {
+    change_retention: ChangeRetention,
+
+    engine: Arc<E>,
+    raft: Raft,
+    log: Arc<QuorumLog>,
+    state: StateMachine,
+    snapshots: SnapshotManager,
+}
+
+impl<E: Replica> LogRetention<E> {
+    pub(crate) fn new(resources: &Resources<E>, change_retention: ChangeRetention) -> Self {
+        Self {
+            change_retention,
+            engine: Arc::clone(&resources.engine),
+            raft: resources.raft.clone(),
+            log: Arc::clone(&resources.log),
+            state: resources.state.clone(),
+            snapshots: resources.snapshots.clone(),
+        }
+    }
+
     /// Purges the log files that are no longer needed, and removes the leftovers of failed snapshot
     /// transfers. Stops the node if its log has failed.
-    pub(crate) async fn enforce_log_retention(&self) {
+    pub(crate) async fn enforce(&self) {
         let log = &self.log.raft_log;
         if let Some(failure) = log.failure() {
             return self.state.fail(failure);

@@ -11,27 +11,70 @@ use std::{collections::BTreeMap, sync::Arc};
 use kvstore_embedded::replication::Replica;
 use openraft::BasicNode;
 
-use super::changes::VoterChange;
-use crate::{member::LocalMember, raft::timing::POLL_INTERVAL, transport::node_status::NodeStatus};
+use super::changes::reconfiguration::{Reconfiguration, VoterChange};
+use crate::{
+    health::node_health::NodeHealth,
+    raft::{members::Members, state_machine::Raft, timing::POLL_INTERVAL},
+    resources::Resources,
+    role::leadership::Leadership,
+    transport::{node_status::NodeStatus, peers::Peers},
+};
 
-impl<E: Replica> LocalMember<E> {
+/// Turns the configured nodes into the voters of one cluster.
+pub(crate) struct Formation<E: Replica> {
+    /// The node URLs that this node was configured with at startup.
+    configured_urls: Vec<String>,
+
+    id: u64,
+    raft: Raft,
+    members: Members,
+    peers: Arc<Peers>,
+    leadership: Arc<Leadership<E>>,
+    node_health: Arc<NodeHealth<E>>,
+    reconfiguration: Arc<Reconfiguration<E>>,
+}
+
+impl<E: Replica> Formation<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        leadership: &Arc<Leadership<E>>,
+        node_health: &Arc<NodeHealth<E>>,
+        reconfiguration: &Arc<Reconfiguration<E>>,
+        configured_urls: Vec<String>,
+    ) -> Self {
+        Self {
+            configured_urls,
+            id: resources.id,
+            raft: resources.raft.clone(),
+            members: resources.members.clone(),
+            peers: Arc::clone(&resources.peers),
+            leadership: Arc::clone(leadership),
+            node_health: Arc::clone(node_health),
+            reconfiguration: Arc::clone(reconfiguration),
+        }
+    }
+
+    pub(crate) fn configured_urls(&self) -> &[String] {
+        &self.configured_urls
+    }
+
     /// Waits until this node is a member of a cluster, and bootstraps the cluster if this node has
     /// the lowest ID. If `bootstrap_blocker` is set, it gives the reason why this node must not
     /// bootstrap.
-    pub(crate) async fn form_cluster(self: Arc<Self>, bootstrap_blocker: Option<String>) {
+    pub(crate) async fn form_cluster(&self, bootstrap_blocker: Option<String>) {
         // An error means that Raft has stopped, which also ends the wait.
         while !self.raft.is_initialized().await.unwrap_or(true) {
             match self.discover_nodes_consistently().await {
                 Ok(all) => match &bootstrap_blocker {
-                    Some(reason) => self.report_bootstrap_blocker(reason),
+                    Some(reason) => self.node_health.report_bootstrap_blocker(reason),
                     None => self.bootstrap_if_lowest(all).await,
                 },
-                Err(reason) => self.report_bootstrap_blocker(&reason),
+                Err(reason) => self.node_health.report_bootstrap_blocker(&reason),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
-        *self.bootstrap_blocker.lock() = None;
+        self.node_health.clear_bootstrap_blocker();
     }
 
     /// Bootstraps a cluster of `all` nodes if this node has the lowest ID among them.
@@ -47,25 +90,17 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Records why the cluster cannot be bootstrapped yet, and logs the reason if it has changed.
-    fn report_bootstrap_blocker(&self, reason: &str) {
-        let previous = self.bootstrap_blocker.lock().replace(reason.to_owned());
-        if previous.as_deref() != Some(reason) {
-            tracing::info!(reason, "waiting for the other nodes before bootstrapping the cluster");
-        }
-    }
-
     /// Adds the other configured nodes to a cluster that started with only this node. They all
     /// become voters in one membership change, which avoids an intermediate two-voter cluster that
     /// could not tolerate any failure.
-    pub(crate) async fn add_configured_nodes(self: Arc<Self>) {
+    pub(crate) async fn add_configured_nodes(&self) {
         if self.configured_urls.len() <= 1 {
             return;
         }
 
         let mut last_logged = String::new();
         while !self.has_other_voters() {
-            let is_serving_leader = self.local_writer().is_some();
+            let is_serving_leader = self.leadership.serving_writer().is_some();
             if is_serving_leader {
                 let result = self.try_add_configured_nodes().await;
                 self.log_add_attempt(result, &mut last_logged);
@@ -77,7 +112,7 @@ impl<E: Replica> LocalMember<E> {
     /// Returns whether another node is known to be a voter. No voters are known before the cluster
     /// is bootstrapped, and briefly after each startup.
     fn has_other_voters(&self) -> bool {
-        let voters = self.voters();
+        let voters = self.members.voters();
         !voters.is_empty() && voters != [self.id]
     }
 
@@ -104,15 +139,15 @@ impl<E: Replica> LocalMember<E> {
 
         // Add the learners one at a time, so that only one snapshot is being sent.
         for (id, node) in &all {
-            self.add_learner(*id, &node.addr).await?;
+            self.reconfiguration.add_learner(*id, &node.addr).await?;
         }
         // The earlier learners may have fallen behind by now, so wait for each one again.
         for (id, node) in &all {
-            self.add_learner(*id, &node.addr).await?;
+            self.reconfiguration.add_learner(*id, &node.addr).await?;
         }
 
         let ids: Vec<_> = all.into_keys().collect();
-        self.change_voters(VoterChange { added: &ids, removed: None }).await
+        self.reconfiguration.change_voters(VoterChange { added: &ids, removed: None }).await
     }
 
     /// Runs [`Self::discover_nodes`] twice to confirm that all nodes were reachable and empty at
@@ -153,7 +188,7 @@ impl<E: Replica> LocalMember<E> {
     /// Fails if the node at `url` belongs to another cluster or has a different node list.
     fn check_can_join(&self, url: &str, status: &NodeStatus) -> Result<(), String> {
         let is_in_another_cluster =
-            status.is_member && status.id != self.id && !self.is_member(status.id);
+            status.is_member && status.id != self.id && !self.members.contains(status.id);
         if is_in_another_cluster {
             return Err(format!("{url} is already a member of a cluster: {}", join_hint(status)));
         }

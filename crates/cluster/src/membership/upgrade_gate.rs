@@ -10,6 +10,8 @@
 //! The `reserve` permission of API tokens needs no such record, because an older node that rejoins
 //! the cluster simply ignores that permission.
 
+use std::sync::Arc;
+
 use kvstore_embedded::replication::{EngineWriter, Replica};
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::Revision;
@@ -17,9 +19,12 @@ use tokio::time::sleep;
 
 use crate::{
     features::{COLLECTIONS, ClusterFeature, FEATURES, FIELD_TTLS},
-    member::LocalMember,
-    raft::{leader::KnownLeader, timing::POLL_INTERVAL},
-    transport::messages::RESERVE_VERSION,
+    health::{poll_replies::PollReplies, poller::Poller},
+    raft::{members::Members, state_machine::StateMachine, timing::POLL_INTERVAL},
+    read_barrier::ReadBarrier,
+    resources::Resources,
+    role::leadership::Leadership,
+    transport::{messages::RESERVE_VERSION, peers::Peers},
 };
 
 const NO_FIELD_TTLS: StoreError = StoreError::NotSupported(
@@ -36,7 +41,40 @@ enum AbsentMembers {
     Wait,
 }
 
-impl<E: Replica> LocalMember<E> {
+/// Decides which features the members' versions allow.
+pub(crate) struct UpgradeGate<E: Replica> {
+    id: u64,
+    engine: Arc<E>,
+    state: StateMachine,
+    members: Members,
+    peers: Arc<Peers>,
+    leadership: Arc<Leadership<E>>,
+    poll_replies: Arc<PollReplies>,
+    poller: Arc<Poller<E>>,
+    read_barrier: Arc<ReadBarrier<E>>,
+}
+
+impl<E: Replica> UpgradeGate<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        leadership: &Arc<Leadership<E>>,
+        poll_replies: &Arc<PollReplies>,
+        poller: &Arc<Poller<E>>,
+        read_barrier: &Arc<ReadBarrier<E>>,
+    ) -> Self {
+        Self {
+            id: resources.id,
+            engine: Arc::clone(&resources.engine),
+            state: resources.state.clone(),
+            members: resources.members.clone(),
+            peers: Arc::clone(&resources.peers),
+            leadership: Arc::clone(leadership),
+            poll_replies: Arc::clone(poll_replies),
+            poller: Arc::clone(poller),
+            read_barrier: Arc::clone(read_barrier),
+        }
+    }
+
     pub(crate) fn has_enabled(&self, feature: &ClusterFeature) -> bool {
         self.state.features().contains(feature)
     }
@@ -49,7 +87,7 @@ impl<E: Replica> LocalMember<E> {
         // The cluster may have enabled the feature although this node has not applied the record
         // yet. Without a leader or without any data, the error therefore does not advise an
         // upgrade.
-        if matches!(*self.leader.borrow(), KnownLeader::None) {
+        if !self.leadership.has_leader() {
             return Err(RejectionReason::NoLeader.into());
         }
         if self.is_new() {
@@ -69,11 +107,11 @@ impl<E: Replica> LocalMember<E> {
     /// full disk.
     pub(crate) async fn supports_reserve(&self) -> bool {
         // A new node learns the members from the log.
-        let _ = self.wait_for_read_barrier().await;
-        self.poll_all().await;
+        let _ = self.read_barrier.wait().await;
+        self.poller.poll_all().await;
 
-        self.membership().nodes().filter(|(id, _)| **id != self.id).all(|(id, _)| {
-            self.contacts.last(*id).is_some_and(|last| last.node.version >= RESERVE_VERSION)
+        self.members.current().nodes().filter(|(id, _)| **id != self.id).all(|(id, _)| {
+            self.poll_replies.last(*id).is_some_and(|last| last.node.version >= RESERVE_VERSION)
         })
     }
 
@@ -103,7 +141,7 @@ impl<E: Replica> LocalMember<E> {
             return;
         };
 
-        let committed = self.commit_current_time(writer, feature.enabling_meta).await;
+        let committed = self.leadership.commit_current_time(writer, feature.enabling_meta).await;
         if committed.is_some() {
             tracing::info!(
                 "every member supports {}, so they are now enabled and older versions can no \
@@ -114,7 +152,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     fn all_members_support(&self, feature: &ClusterFeature, absent: AbsentMembers) -> bool {
-        let members = self.membership();
+        let members = self.members.current();
         members.nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
             match self.peers.version(*id, &node.addr) {
                 Some(version) => version >= feature.version,

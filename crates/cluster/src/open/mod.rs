@@ -21,9 +21,9 @@ use crate::{
         catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, open_error, own_url,
         single_node_meta,
     },
+    node::store::{ClusterStore, MembershipSettings, PeerAcceptor},
     raft::{raft_log::check, state_machine::StateMachine, timing::RaftTiming},
     raft_types::entry_id,
-    store::{ClusterStore, MembershipSettings, PeerAcceptor},
 };
 
 /// The default election timeout of a cluster.

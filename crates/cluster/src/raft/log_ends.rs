@@ -1,6 +1,6 @@
-//! Tracks, for each member including this node, the last committed entry that the member is known
-//! to have had on disk. A member's log can only end before that entry if its disk was restored from
-//! an older image.
+//! Tracks the *log end* of each member including this node, which is the last committed entry that
+//! the member is known to have had on disk. A member's log can only end before that entry if its
+//! disk was restored from an older image.
 //!
 //! The file `LOG_ENDS` preserves these positions across restarts, with one line per member that
 //! contains the ID, term and index. The positions are only lower bounds, so the file is not synced
@@ -12,8 +12,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 
+use super::state_machine::Raft;
 use crate::raft_types::{LogId, log_id};
 
 pub(crate) struct LogEnds {
@@ -64,6 +66,15 @@ impl LogEnds {
             *saved = text;
         }
     }
+}
+
+/// Returns the last committed entry that this node has on disk. Returns `None` while the last
+/// committed entry and the last flushed entry have different terms, because the disk may then
+/// still hold entries that a new leader has overwritten.
+pub(crate) fn last_durable_entry(raft: &Raft) -> Option<LogId> {
+    let committed = raft.metrics().borrow_watched().local_committed?;
+    let flushed = raft.watch_log_progress().get()?.last_log_id?;
+    (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
 }
 
 /// Parses the ID and the log end of one member. Returns `None` for an incomplete or invalid line,

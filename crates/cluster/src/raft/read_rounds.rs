@@ -1,6 +1,7 @@
-//! Batches waiting reads into rounds that share one read index request to the leader (see
-//! `read_barrier/mod.rs`). A read needs a round that started after the read arrived. Rounds also run
-//! when there are no reads, so their success shows whether the node is ready.
+//! Batches waiting reads. A *read round* is one read index request to the leader, followed by the
+//! wait until this node has applied that many entries. The [read barrier](crate::read_barrier) runs
+//! the rounds, and a read needs a round that started after the read arrived. Rounds also run when
+//! there are no reads, so their success shows whether the node is ready.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -19,13 +20,22 @@ pub(crate) struct ReadRounds {
     /// The number and completion time of the last successful round.
     last_success: watch::Sender<Option<(u64, Instant)>>,
     /// The number of committed entries in the leader's last reply.
-    pub(crate) committed: AtomicU64,
+    read_index: AtomicU64,
 }
 
 impl ReadRounds {
     /// Starts a round and returns its number.
     pub(crate) fn start(&self) -> u64 {
         self.started.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    /// Records the read index that the leader has reported for the current round.
+    pub(crate) fn set_read_index(&self, committed: u64) {
+        self.read_index.store(committed, Ordering::Relaxed);
+    }
+
+    pub(crate) fn read_index(&self) -> u64 {
+        self.read_index.load(Ordering::Relaxed)
     }
 
     /// Records that `round` has succeeded, which releases the reads that are waiting for it. Then

@@ -1,9 +1,10 @@
 //! Determines the outcome of a forwarded request from the forwarding node's own log.
 //!
-//! The leader commits a request only in the term that its ID names, and logs a receipt with its
-//! writes. If the leader disappears, the forwarding node therefore either applies that receipt, or
-//! first applies an entry of a later term, which proves that the request will never be applied. A
-//! commit must thus log its receipts even if its writes cancel out.
+//! A *receipt* is a copy of a request's response, which the leader logs together with the request's
+//! writes. The leader commits a request only in the term that its ID names. If the leader
+//! disappears, the forwarding node therefore either applies the receipt, or first applies an entry
+//! of a later term, which proves that the request will never be applied. A commit must thus log its
+//! receipts even if its writes cancel out.
 //!
 //! The forwarding node calls `register` before it sends a request, and then waits on the returned
 //! `PendingReceipt`. The first of these calls determines the outcome:

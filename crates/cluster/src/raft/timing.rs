@@ -29,7 +29,7 @@ impl RaftTiming {
         self.election.max(Duration::from_secs(1))
     }
 
-    /// How long a request waits for a leader. See `availability.rs` for the exceptions.
+    /// How long a request waits for a leader. See `health/availability.rs` for the exceptions.
     pub(crate) fn request(self) -> Duration {
         (self.election * 4).max(Duration::from_secs(3))
     }
@@ -74,8 +74,8 @@ impl RaftTiming {
         let config = Config {
             cluster_name: "kvstore".into(),
             heartbeat_interval: millis(self.heartbeat()),
-            // `election.rs` starts the elections, so the two election timeouts below only set the
-            // leader's lease and the deadlines of a leadership transfer.
+            // `elections/timer.rs` starts the elections, so the two election timeouts below only
+            // set the leader's lease and the deadlines of a leadership transfer.
             enable_elect: false,
             // openraft requires the minimum to be less than the maximum.
             election_timeout_min: millis(self.election).saturating_sub(1),

@@ -1,5 +1,5 @@
-//! Communication between nodes: peer connections, their authentication, and the encoding and
-//! handling of messages.
+//! Communication between nodes: peer connections, their authentication, and the encoding of
+//! messages. `node/request_handler.rs` handles the requests that arrive.
 
 pub(crate) mod batch_codec;
 pub(crate) mod handshake;
@@ -7,5 +7,5 @@ pub(crate) mod messages;
 pub(crate) mod node_status;
 pub(crate) mod peer_connection;
 pub(crate) mod peers;
-mod request_handler;
+
 pub(crate) mod value_codec;

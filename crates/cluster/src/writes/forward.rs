@@ -1,42 +1,100 @@
 //! Sends a request to a remote leader once, and finds out what became of it. `submit.rs` decides
 //! whether to try again.
 //!
-//! The outcome has two sources: the leader's reply, and this node's own log, to which the leader
-//! adds a *receipt* when it commits the request (`receipts.rs`). If the reply is lost, this node
-//! asks the leader to *revoke* the request, which is a promise not to commit it any more. The log
-//! then either has the receipt or never will.
+//! The outcome has two sources: the leader's reply, and the [receipt](crate::raft::receipts) in
+//! this node's own log. If the reply is lost, this node asks the leader to [revoke](super) the
+//! request. The log then either has the receipt or never will.
 //!
 //! `WriteReply::NotLeader` stands for every case in which the request was certainly not applied.
 
 use std::{
     pin::{Pin, pin},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, deliberate_bug};
-use kvstore_storage::RejectionReason;
-use kvstore_types::encoding::Reader as _;
+use kvstore_storage::{Budget, RejectionReason, StoreError};
+use kvstore_types::{DecodeError, encoding::Reader as _};
 use tokio::time::{sleep, timeout};
 
-use super::submission::{Submission, SubmissionResult, unknown};
 use crate::{
-    member::LocalMember,
+    health::availability::Availability,
     raft::{
         receipts::{LoggedOutcome, PendingReceipt},
+        state_machine::StateMachine,
         timing::RETRY_PAUSE,
     },
     raft_types::codec::encoded,
+    resources::Resources,
     transport::{
-        batch_codec::WriteReply,
-        messages::{REVOKE, TRACKED, encode_tracked, put_forward_id},
+        batch_codec::{WireOutcome, WriteReply, decode_write_reply},
+        messages::{RECEIPTS_VERSION, RESTORE, REVOKE, TRACKED, encode_tracked, put_forward_id},
         peer_connection::{CallError, PeerConnection},
-        peers::ConnectionPurpose,
+        peers::{ConnectionPurpose, Peers},
+        value_codec::BodyReader,
     },
 };
 
+/// A request of this size uses a separate connection, so that smaller ones do not wait behind it.
+const BULK_REQUEST_BYTES_MIN: usize = 64 << 10;
+
 /// How long this node waits to apply a forwarded write locally before it responds anyway.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+/// A request for the leader.
+pub(super) struct Submission<'a> {
+    pub(super) kind: u8,
+    pub(super) bytes: usize,
+    pub(super) encode: &'a (dyn Fn() -> Bytes + Sync),
+    /// Whether the request is applied at most once, no matter how often it is sent.
+    pub(super) is_idempotent: bool,
+    /// Returns whether the caller has stopped waiting, which ends the retries.
+    pub(super) is_abandoned: &'a (dyn Fn() -> bool + Sync),
+}
+
+impl Submission<'_> {
+    /// Returns the kind of connection for the request. The leader reads nothing more from a
+    /// connection while a request waits for memory.
+    pub(super) const fn purpose(&self) -> ConnectionPurpose {
+        if self.bytes < BULK_REQUEST_BYTES_MIN {
+            ConnectionPurpose::Writes
+        } else {
+            ConnectionPurpose::Bulk
+        }
+    }
+
+    /// Returns whether the request may be sent again although the attempt that failed with `error`
+    /// may have been applied.
+    pub(super) const fn may_repeat_after(&self, error: &StoreError) -> bool {
+        self.is_idempotent && matches!(error, StoreError::Unknown(_))
+    }
+
+    /// Returns whether `leader` can log a receipt for the request.
+    pub(super) fn supports_receipt(&self, leader: &PeerConnection) -> bool {
+        self.kind != RESTORE
+            && leader.peer.version >= RECEIPTS_VERSION
+            && !deliberate_bug::is_enabled("retries-blindly")
+    }
+}
+
+/// The result of a submission.
+pub(super) trait SubmissionResult: Sized {
+    /// Decodes the leader's reply, and the number of entries that the leader had applied.
+    fn from_reply(reply: &Bytes) -> Result<(WriteReply<Self>, u64), DecodeError>;
+    fn from_receipt(response: Bytes) -> Result<Self, DecodeError>;
+}
+
+impl<T: WireOutcome> SubmissionResult for T {
+    fn from_reply(reply: &Bytes) -> Result<(WriteReply<Self>, u64), DecodeError> {
+        decode_write_reply(reply)
+    }
+
+    fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
+        Self::decode(&mut BodyReader::new(&response))
+    }
+}
 
 /// Another node that is the leader of `term`.
 #[derive(Clone, Copy)]
@@ -52,7 +110,28 @@ enum FirstReport<T> {
     Leader(WriteReply<T>),
 }
 
-impl<E: Replica> LocalMember<E> {
+/// The follower's side of one attempt to write.
+pub(crate) struct Forwarder<E: Replica> {
+    /// Held while this node asks the leader to revoke its requests.
+    revoking: tokio::sync::Mutex<()>,
+
+    state: StateMachine,
+    peers: Arc<Peers>,
+    budget: Budget,
+    availability: Arc<Availability<E>>,
+}
+
+impl<E: Replica> Forwarder<E> {
+    pub(crate) fn new(resources: &Resources<E>, availability: &Arc<Availability<E>>) -> Self {
+        Self {
+            revoking: tokio::sync::Mutex::default(),
+            state: resources.state.clone(),
+            peers: Arc::clone(&resources.peers),
+            budget: resources.budget.clone(),
+            availability: Arc::clone(availability),
+        }
+    }
+
     /// Makes one attempt, and waits until the leader or the log reveals its outcome.
     pub(super) async fn forward<T: SubmissionResult>(
         &self,
@@ -73,16 +152,16 @@ impl<E: Replica> LocalMember<E> {
 
         let body = (request.encode)();
         if !request.supports_receipt(&connection) {
-            return self.call(&connection, leader.url, request.kind, body).await;
+            return self.call_leader(&connection, leader.url, request.kind, body).await;
         }
 
         let Some(mut receipt) = self.state.receipts().register(leader.term) else {
             return WriteReply::NotLeader;
         };
 
-        // A *tracked* request carries the ID under which the leader logs its receipt.
+        // The request carries the ID under which the leader logs its receipt.
         let body = encode_tracked(request.kind, body, receipt.id);
-        let reply = pin!(self.call(&connection, leader.url, TRACKED, body));
+        let reply = pin!(self.call_leader(&connection, leader.url, TRACKED, body));
         self.wait_for_outcome(leader, &mut receipt, reply).await
     }
 
@@ -119,7 +198,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Sends a request to the leader once, and converts every failure into a reply.
-    async fn call<T: SubmissionResult>(
+    async fn call_leader<T: SubmissionResult>(
         &self,
         leader: &PeerConnection,
         url: &str,
@@ -144,9 +223,9 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Asks the leader to revoke this node's requests, which is a promise never to commit them,
-    /// until the wait is overdue. This is needed if only the connection has failed, because no
-    /// later term will then prove that the requests were not applied.
+    /// Asks the leader to revoke this node's requests, and repeats that until the wait is overdue.
+    /// This is needed if only the connection has failed, because no later term will then prove that
+    /// the requests were not applied.
     async fn keep_revoking(&self, leader: RemoteLeader<'_>) {
         let revoke = async {
             // One revocation covers all requests that are waiting.
@@ -159,7 +238,7 @@ impl<E: Replica> LocalMember<E> {
 
         tokio::select! {
             () = revoke => {}
-            () = self.overdue() => {}
+            () = self.availability.overdue() => {}
         }
     }
 
@@ -183,6 +262,11 @@ impl<E: Replica> LocalMember<E> {
         // This cannot fail, because the state machine owns the sender.
         let _ = self.state.applied().wait_for(|applied| *applied >= count).await;
     }
+}
+
+/// Returns the error for a request that may or may not have been applied.
+pub(super) fn unknown(cause: impl ToString) -> StoreError {
+    RejectionReason::LeaderUnreachable.outcome_unknown(cause)
 }
 
 fn reply_from_call_error<T>(error: CallError) -> WriteReply<T> {

@@ -5,9 +5,12 @@
 //! - It was certainly not applied (`WriteReply::NotLeader`), so it is repeated.
 //! - Its outcome is unknown. Only an idempotent request is then repeated.
 //!
-//! The retries end when the request has waited too long for a leader (`is_overdue`).
+//! The retries end when the request is [overdue](crate::health::availability).
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
@@ -15,12 +18,17 @@ use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    forward::RemoteLeader,
-    submission::{Submission, SubmissionResult},
+    forward::{Forwarder, RemoteLeader, Submission, SubmissionResult},
+    leader::LeaderWrites,
 };
 use crate::{
-    member::LocalMember,
-    raft::{leader::KnownLeader, timing::RETRY_PAUSE},
+    health::availability::Availability,
+    raft::timing::{RETRY_PAUSE, RaftTiming},
+    resources::Resources,
+    role::{
+        leadership::{KnownLeader, Leadership},
+        lifecycle::Lifecycle,
+    },
     transport::{
         batch_codec::{WriteReply, encode_batch, encode_restore},
         messages::{RESTORE, WRITE},
@@ -59,7 +67,39 @@ impl Attempts {
     }
 }
 
-impl<E: Replica> LocalMember<E> {
+/// The entry point of every write, on a follower as well as on the leader.
+pub(crate) struct Submitter<E: Replica> {
+    /// Set near the end of a shutdown, so that this node's writes are no longer sent or repeated.
+    rejects_writes: AtomicBool,
+
+    timing: RaftTiming,
+    lifecycle: Arc<Lifecycle>,
+    leadership: Arc<Leadership<E>>,
+    availability: Arc<Availability<E>>,
+    leader_writes: Arc<LeaderWrites<E>>,
+    forwarder: Arc<Forwarder<E>>,
+}
+
+impl<E: Replica> Submitter<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        lifecycle: &Arc<Lifecycle>,
+        leadership: &Arc<Leadership<E>>,
+        availability: &Arc<Availability<E>>,
+        leader_writes: &Arc<LeaderWrites<E>>,
+        forwarder: &Arc<Forwarder<E>>,
+    ) -> Self {
+        Self {
+            rejects_writes: AtomicBool::new(false),
+            timing: resources.timing,
+            lifecycle: Arc::clone(lifecycle),
+            leadership: Arc::clone(leadership),
+            availability: Arc::clone(availability),
+            leader_writes: Arc::clone(leader_writes),
+            forwarder: Arc::clone(forwarder),
+        }
+    }
+
     /// Submits a batch to the leader, which may be this node or another one.
     pub(crate) async fn write(
         &self,
@@ -69,7 +109,7 @@ impl<E: Replica> LocalMember<E> {
         if !batch.receipts().is_empty() {
             // A batch with receipts holds transactions that other nodes have forwarded to this
             // node. Only those nodes may repeat them, so the batch gets one local attempt.
-            return match self.write_locally(batch, class).await {
+            return match self.leader_writes.write_locally(batch, class).await {
                 WriteReply::Done(result) => result,
                 WriteReply::NotLeader => Err(RejectionReason::NoLeader.into()),
             };
@@ -82,7 +122,7 @@ impl<E: Replica> LocalMember<E> {
             is_idempotent: batch.idempotency().is_some(),
             is_abandoned: &|| false,
         };
-        self.submit(request, || self.write_locally(Arc::clone(&batch), class)).await
+        self.submit(request, || self.leader_writes.write_locally(Arc::clone(&batch), class)).await
     }
 
     /// Submits a restore batch to the leader. It is always safe to retry, because entries that
@@ -98,20 +138,20 @@ impl<E: Replica> LocalMember<E> {
             is_idempotent: true,
             is_abandoned: &|| false,
         };
-        self.submit(request, || self.restore_locally(Arc::clone(&batch))).await
+        self.submit(request, || self.leader_writes.restore_locally(Arc::clone(&batch))).await
     }
 
     /// See [`kvstore_storage::Store::reject_waiting_writes`].
     pub(crate) async fn reject_waiting_writes(&self) {
         self.rejects_writes.store(true, Ordering::Relaxed);
-        if let Some(writer) = self.local_writer() {
+        if let Some(writer) = self.leadership.serving_writer() {
             writer.committer.reject_waiting();
         }
 
-        let leader = self.leader.borrow().clone();
+        let leader = self.leadership.leader();
         if let KnownLeader::Remote { id, url, term } = leader {
             let leader = RemoteLeader { id, url: &url, term };
-            let _ = timeout(self.timing.request(), self.revoke_requests(leader)).await;
+            let _ = timeout(self.timing.request(), self.forwarder.revoke_requests(leader)).await;
         }
     }
 
@@ -128,10 +168,10 @@ impl<E: Replica> LocalMember<E> {
                 return Err(attempts.final_error(|| reason.into()));
             }
 
-            let leader = self.leader.borrow().clone();
+            let leader = self.leadership.leader();
             let reply = match leader {
                 KnownLeader::Remote { id, url, term } => {
-                    self.forward(RemoteLeader { id, url: &url, term }, &request).await
+                    self.forwarder.forward(RemoteLeader { id, url: &url, term }, &request).await
                 }
                 KnownLeader::Local(_) | KnownLeader::None => local().await,
             };
@@ -149,15 +189,15 @@ impl<E: Replica> LocalMember<E> {
 
             sleep(RETRY_PAUSE).await;
             let waiting_since = attempts.waiting_since();
-            if self.is_overdue(waiting_since) || (request.is_abandoned)() {
-                return Err(attempts.final_error(|| self.leader_timeout_error()));
+            if self.availability.is_overdue(waiting_since) || (request.is_abandoned)() {
+                return Err(attempts.final_error(|| self.availability.leader_timeout_error()));
             }
         }
     }
 
     /// Returns the reason why this node must not send or repeat a write, if there is one.
     fn write_rejection_reason(&self) -> Option<RejectionReason> {
-        if let Some(reason) = self.unavailable_reason() {
+        if let Some(reason) = self.lifecycle.unavailable_reason() {
             return Some(reason);
         }
         self.rejects_writes.load(Ordering::Relaxed).then_some(RejectionReason::ShuttingDown)

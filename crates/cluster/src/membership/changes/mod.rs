@@ -1,29 +1,39 @@
 //! Handles an operator's request to add, replace or remove a cluster member. Any node accepts the
 //! request and passes it to the leader.
 //!
-//! A new node first receives the data as a learner (`learners.rs`), and becomes a voter once it has
-//! caught up (`commit.rs`). A replacement is added in the same change that removes the lost node,
-//! so the cluster never has an extra voter.
+//! A new node first receives the data as a learner, and becomes a voter once it has caught up
+//! (`reconfiguration.rs`). A replacement is added in the same change that removes the lost node, so
+//! the cluster never has an extra voter.
 
-mod codec;
-mod commit;
-mod learners;
-mod majorities;
+pub(crate) mod codec;
+pub(super) mod reconfiguration;
+
+use std::sync::Arc;
 
 use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::{MembershipChange, StoreError};
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::codec::encode_change;
-pub(crate) use self::{codec::decode_change, majorities::VoterChange};
+use self::{
+    codec::encode_change,
+    reconfiguration::{Reconfiguration, VoterChange},
+};
 use crate::{
-    member::LocalMember,
-    raft::{leader::KnownLeader, timing::RETRY_PAUSE},
+    elections::transfer::LeaderTransfer,
+    health::availability::Availability,
+    raft::{
+        members::Members,
+        timing::{RETRY_PAUSE, RaftTiming},
+    },
     raft_types::StoredMembership,
+    resources::Resources,
+    role::leadership::{KnownLeader, Leadership},
     transport::{
-        messages::CHANGE_MEMBERS, node_status::NodeStatus, peer_connection::CallError,
-        peers::ConnectionPurpose,
+        messages::CHANGE_MEMBERS,
+        node_status::NodeStatus,
+        peer_connection::CallError,
+        peers::{ConnectionPurpose, Peers},
     },
 };
 
@@ -34,12 +44,43 @@ enum ChangeAttempt {
     NotDelivered,
 }
 
-impl<E: Replica> LocalMember<E> {
+/// Routes an operator's request to the leader, which checks it and chooses its steps.
+pub(crate) struct MembershipChanges<E: Replica> {
+    id: u64,
+    members: Members,
+    peers: Arc<Peers>,
+    timing: RaftTiming,
+    leadership: Arc<Leadership<E>>,
+    availability: Arc<Availability<E>>,
+    transfer: Arc<LeaderTransfer<E>>,
+    reconfiguration: Arc<Reconfiguration<E>>,
+}
+
+impl<E: Replica> MembershipChanges<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        leadership: &Arc<Leadership<E>>,
+        availability: &Arc<Availability<E>>,
+        transfer: &Arc<LeaderTransfer<E>>,
+        reconfiguration: &Arc<Reconfiguration<E>>,
+    ) -> Self {
+        Self {
+            id: resources.id,
+            members: resources.members.clone(),
+            peers: Arc::clone(&resources.peers),
+            timing: resources.timing,
+            leadership: Arc::clone(leadership),
+            availability: Arc::clone(availability),
+            transfer: Arc::clone(transfer),
+            reconfiguration: Arc::clone(reconfiguration),
+        }
+    }
+
     /// Submits a membership change to the leader, which may be this node or another one.
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), StoreError> {
         let deadline = Instant::now() + self.timing.request();
         loop {
-            let leader = self.leader.borrow().clone();
+            let leader = self.leadership.leader();
             let attempt = match leader {
                 KnownLeader::Local(_) => {
                     ChangeAttempt::Delivered(self.change_members_as_leader(change).await)
@@ -52,7 +93,7 @@ impl<E: Replica> LocalMember<E> {
             }
 
             if Instant::now() >= deadline {
-                return Err(self.leader_timeout_error());
+                return Err(self.availability.leader_timeout_error());
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -79,7 +120,7 @@ impl<E: Replica> LocalMember<E> {
     ) -> Result<(), String> {
         // Raft rejects a change until this leader has committed an entry. The writer starts after
         // that commit, so waiting for it lets a change succeed directly after an election.
-        let mut writer = self.writer.subscribe();
+        let mut writer = self.leadership.watch_writer();
         let has_writer = timeout(self.timing.request(), async {
             writer.wait_for(Option::is_some).await.is_ok()
         })
@@ -93,12 +134,12 @@ impl<E: Replica> LocalMember<E> {
         match change {
             MembershipChange::Add { url, replaces } => self.add(url, *replaces).await,
             MembershipChange::Remove { id } => self.remove(*id).await,
-            MembershipChange::TransferLeadership { id } => self.transfer_leadership_to(*id).await,
+            MembershipChange::TransferLeadership { id } => self.transfer.to_chosen_node(*id).await,
         }
     }
 
     async fn add(&self, url: &str, replaces: Option<u64>) -> Result<(), String> {
-        let members = self.membership();
+        let members = self.members.current();
         if let Some(lost) = replaces
             && !is_voter(&members, lost)
         {
@@ -113,15 +154,15 @@ impl<E: Replica> LocalMember<E> {
         // Adding a known member under a new URL updates its address. A voter needs nothing more.
         if has_moved(&members, node.id, url) {
             let new_address = [(node.id, BasicNode::new(url))];
-            self.commit_change(ChangeMembers::SetNodes(new_address.into())).await?;
+            self.reconfiguration.commit_change(ChangeMembers::SetNodes(new_address.into())).await?;
         }
         if is_voter(&members, node.id) {
             return Ok(());
         }
 
         check_address_is_free(&members, url, replaces)?;
-        self.check_current_majority().await?;
-        self.add_learner(node.id, url).await?;
+        self.reconfiguration.check_current_majority().await?;
+        self.reconfiguration.add_learner(node.id, url).await?;
 
         // The learner has caught up, but this leader is the node to be replaced. Its successor
         // repeats the request and changes the voters.
@@ -130,7 +171,9 @@ impl<E: Replica> LocalMember<E> {
                 .delegate_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
                 .await;
         }
-        self.change_voters(VoterChange { added: &[node.id], removed: replaces }).await
+        self.reconfiguration
+            .change_voters(VoterChange { added: &[node.id], removed: replaces })
+            .await
     }
 
     /// Rejects the node at `url` if it is already a voter and cannot just change its address, or if
@@ -157,7 +200,7 @@ impl<E: Replica> LocalMember<E> {
         }
 
         let has_ever_joined_a_cluster = node.is_member;
-        if has_ever_joined_a_cluster && !self.is_member(node.id) {
+        if has_ever_joined_a_cluster && !self.members.contains(node.id) {
             return Err(format!(
                 "{url} already contains cluster data; start it with an empty data directory"
             ));
@@ -166,28 +209,28 @@ impl<E: Replica> LocalMember<E> {
     }
 
     async fn remove(&self, id: u64) -> Result<(), String> {
-        let voters = self.voters();
+        let voters = self.members.voters();
         let removal = VoterChange { added: &[], removed: Some(id) };
 
-        if !self.is_member(id) {
+        if !self.members.contains(id) {
             Err(format!("there is no node {id:016x} in this cluster"))
         } else if !voters.contains(&id) {
-            self.commit_change(ChangeMembers::RemoveNodes([id].into())).await
+            self.reconfiguration.commit_change(ChangeMembers::RemoveNodes([id].into())).await
         } else if voters.len() == 1 {
             Err("the last node cannot be removed".into())
         } else if id == self.id {
-            self.check_majorities(removal).await?;
+            self.reconfiguration.check_majorities(removal).await?;
             self.delegate_to_successor(&MembershipChange::Remove { id }).await
         } else {
-            self.change_voters(removal).await
+            self.reconfiguration.change_voters(removal).await
         }
     }
 
     /// Transfers leadership and asks the new leader to perform a change that removes this node.
     async fn delegate_to_successor(&self, change: &MembershipChange) -> Result<(), String> {
-        self.transfer_leadership().await;
+        self.transfer.to_best_successor().await;
 
-        let mut leader = self.leader.subscribe();
+        let mut leader = self.leadership.watch_leader();
         let successor = timeout(self.timing.request(), async {
             leader
                 .wait_for(|leader| matches!(leader, KnownLeader::Remote { .. }))

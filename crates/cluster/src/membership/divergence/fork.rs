@@ -4,6 +4,8 @@
 //!
 //! `check_leader` sends that request, and `handle_entry_check` responds on the leader.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::Position;
@@ -12,15 +14,24 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 
+use super::last_committed;
 use crate::{
-    member::LocalMember,
-    raft::term_starts,
+    raft::{
+        log_ends::LogEnds, members::Members, quorum_log::QuorumLog, state_machine::Raft,
+        term_starts,
+    },
     raft_types::{
         LogId, RaftLogEntry, RaftVote,
         codec::{encoded, put_log_id, put_position, take_log_id, take_position},
     },
-    transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
+    resources::Resources,
+    role::{leadership::Leadership, lifecycle::Lifecycle},
+    transport::{
+        messages::HAS_ENTRY,
+        peers::{ConnectionPurpose, Peers},
+    },
 };
 
 /// The maximum number of entries to search backwards for the last write. Elections add entries that
@@ -57,7 +68,42 @@ impl EntryReply {
     }
 }
 
-impl<E: Replica> LocalMember<E> {
+/// Both sides of the check for a fork.
+pub(crate) struct ForkCheck<E: Replica> {
+    /// The last leader whose log was checked.
+    checked_leader: Mutex<Option<RaftVote>>,
+
+    id: u64,
+    engine: Arc<E>,
+    raft: Raft,
+    log: Arc<QuorumLog>,
+    members: Members,
+    peers: Arc<Peers>,
+    log_ends: Arc<LogEnds>,
+    lifecycle: Arc<Lifecycle>,
+    leadership: Arc<Leadership<E>>,
+}
+
+impl<E: Replica> ForkCheck<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        lifecycle: &Arc<Lifecycle>,
+        leadership: &Arc<Leadership<E>>,
+    ) -> Self {
+        Self {
+            checked_leader: Mutex::default(),
+            id: resources.id,
+            engine: Arc::clone(&resources.engine),
+            raft: resources.raft.clone(),
+            log: Arc::clone(&resources.log),
+            members: resources.members.clone(),
+            peers: Arc::clone(&resources.peers),
+            log_ends: Arc::clone(&resources.log_ends),
+            lifecycle: Arc::clone(lifecycle),
+            leadership: Arc::clone(leadership),
+        }
+    }
+
     /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked
     /// once.
     pub(crate) async fn check_leader(&self, leader: RaftVote) -> Result<(), String> {
@@ -65,11 +111,11 @@ impl<E: Replica> LocalMember<E> {
             return Ok(());
         }
 
-        if let Some(entry) = self.committed() {
+        if let Some(entry) = last_committed(&*self.engine, &self.log_ends, self.id) {
             let reply = self.ask_for_entry(leader.leader_id.voted_for, entry).await?;
             if self.shows_fork(reply, entry) {
                 let revision = self.engine.position().revision;
-                return Err(self.exclusion.raise_alarm(&format!(
+                return Err(self.lifecycle.exclusion().raise_alarm(&format!(
                     "the leader lacks acknowledged writes that this node has, up to revision \
                      {revision}"
                 )));
@@ -89,8 +135,12 @@ impl<E: Replica> LocalMember<E> {
 
         // This node does not know the URL of a leader that joined while this node was down. In
         // that case, the call uses a connection that the leader has opened to this node.
-        let url =
-            self.membership().get_node(&leader).map(|node| node.addr.clone()).unwrap_or_default();
+        let url = self
+            .members
+            .current()
+            .get_node(&leader)
+            .map(|node| node.addr.clone())
+            .unwrap_or_default();
         let reply = self.peers.call(leader, &url, ConnectionPurpose::Control, HAS_ENTRY, body);
         let reply = reply.await.map_err(|error| error.to_string())?;
         Ok(EntryReply::decode(&reply))
@@ -122,8 +172,8 @@ impl<E: Replica> LocalMember<E> {
     async fn look_up_entry(&self, entry: LogId, asker_term: u64) -> EntryReply {
         // A leader of the asker's term or a later one must have every entry that the asker knows to
         // be committed, even if that leader has been replaced since.
-        let is_current =
-            self.is_elected_since(asker_term) || self.confirm_leadership().await.is_some();
+        let is_current = self.is_elected_since(asker_term)
+            || self.leadership.confirm_leadership().await.is_some();
         if !is_current {
             return EntryReply::NotLeader;
         }

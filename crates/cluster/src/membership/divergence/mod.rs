@@ -10,22 +10,45 @@
 //! In a `LogId`, `leader_id` holds the term, and `next_index()` is the length of a log that ends at
 //! that ID.
 
-mod fork;
+pub(super) mod fork;
+
+use std::sync::Arc;
 
 use kvstore_embedded::replication::{Replica, deliberate_bug};
 use openraft::{
     LogIdOptionExt as _,
-    async_runtime::WatchReceiver as _,
     raft::{AppendEntriesRequest, VoteRequest},
 };
 
 use crate::{
-    member::LocalMember,
+    raft::{log_ends::LogEnds, quorum_log::QuorumLog, replication_receiver::ReplicationReceiver},
     raft_types::{LogId, Types, entry_id},
-    transport::node_status::NodeStatus,
+    resources::Resources,
+    role::lifecycle::Lifecycle,
 };
 
-impl<E: Replica> LocalMember<E> {
+/// Compares a Raft message with what this node knows to be committed.
+pub(crate) struct RollbackChecks<E: Replica> {
+    id: u64,
+    engine: Arc<E>,
+    log: Arc<QuorumLog>,
+    receiver: Arc<ReplicationReceiver>,
+    log_ends: Arc<LogEnds>,
+    lifecycle: Arc<Lifecycle>,
+}
+
+impl<E: Replica> RollbackChecks<E> {
+    pub(crate) fn new(resources: &Resources<E>, lifecycle: &Arc<Lifecycle>) -> Self {
+        Self {
+            id: resources.id,
+            engine: Arc::clone(&resources.engine),
+            log: Arc::clone(&resources.log),
+            receiver: Arc::clone(&resources.receiver),
+            log_ends: Arc::clone(&resources.log_ends),
+            lifecycle: Arc::clone(lifecycle),
+        }
+    }
+
     /// Raises the alarm if this node's log ends before `known`, an entry that it once had on disk.
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
         // Raft may truncate the log just before it installs a snapshot. That would look like a
@@ -40,7 +63,7 @@ impl<E: Replica> LocalMember<E> {
 
         let entry_count = end.next_index();
         let acknowledged_count = known.index + 1;
-        Err(self.exclusion.raise_alarm(&format!(
+        Err(self.lifecycle.exclusion().raise_alarm(&format!(
             "its log was rolled back to {entry_count} entries after it had acknowledged \
              {acknowledged_count}"
         )))
@@ -50,7 +73,7 @@ impl<E: Replica> LocalMember<E> {
     /// node. This applies even if the candidate's last entry has a later term.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
         let end = request.last_log_id;
-        let committed = self.committed();
+        let committed = last_committed(&*self.engine, &self.log_ends, self.id);
 
         // Log IDs are ordered by term first, so Raft itself would accept a log that ends in a later
         // term although it is too short to contain the committed entries.
@@ -75,7 +98,9 @@ impl<E: Replica> LocalMember<E> {
         &self,
         request: &AppendEntriesRequest<Types>,
     ) -> Result<(), String> {
-        let Some(committed) = self.committed() else { return Ok(()) };
+        let Some(committed) = last_committed(&*self.engine, &self.log_ends, self.id) else {
+            return Ok(());
+        };
 
         let mut ids =
             request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
@@ -83,30 +108,12 @@ impl<E: Replica> LocalMember<E> {
             ids.any(|id| id.index <= committed.index && id.leader_id > committed.leader_id);
         if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
     }
+}
 
-    /// Returns the last committed entry that this node has on disk. Returns `None` while the last
-    /// committed entry and the last flushed entry have different terms, because the disk may then
-    /// still hold entries that a new leader has overwritten.
-    pub(crate) fn last_durable_entry(&self) -> Option<LogId> {
-        let committed = self.raft.metrics().borrow_watched().local_committed?;
-        let flushed = self.raft.watch_log_progress().get()?.last_log_id?;
-        (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
+/// Returns the last entry that this node has and knows to be committed.
+fn last_committed(engine: &impl Replica, log_ends: &LogEnds, own_id: u64) -> Option<LogId> {
+    if deliberate_bug::is_enabled("takes-back-a-reverted-log") {
+        return None;
     }
-
-    /// Records, for this node and each of `members`, the last committed entry that it has on disk.
-    pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
-        let own_end = self.last_durable_entry();
-        for node in members {
-            self.log_ends.advance(node.id, node.durable);
-        }
-        self.log_ends.advance(self.id, own_end);
-    }
-
-    /// Returns the last entry that this node has and knows to be committed.
-    fn committed(&self) -> Option<LogId> {
-        if deliberate_bug::is_enabled("takes-back-a-reverted-log") {
-            return None;
-        }
-        entry_id(self.engine.applied()).max(self.log_ends.get(self.id))
-    }
+    entry_id(engine.applied()).max(log_ends.get(own_id))
 }

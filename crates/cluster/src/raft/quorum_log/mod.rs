@@ -45,7 +45,7 @@ pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
     pub(crate) proposals: Arc<ProposalTracker>,
-    pub(crate) replica_space: Mutex<Option<ReplicaSpace>>,
+    replica_space: Mutex<Option<ReplicaSpace>>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term of this node's current or most recent writer, or 0 before the first one.
     term: AtomicU64,
@@ -75,6 +75,15 @@ impl QuorumLog {
     pub(crate) fn connect(&self, raft: Raft, runtime: Handle) {
         // This is only called once.
         let _ = self.raft.set((raft, runtime));
+    }
+
+    /// Returns the number that identifies this node's cluster, or 0 until it has joined one.
+    pub(crate) fn cluster_number(&self) -> u32 {
+        self.feed.end().store
+    }
+
+    pub(crate) fn set_replica_space(&self, space: Option<ReplicaSpace>) {
+        *self.replica_space.lock() = space;
     }
 
     /// Restricts later commits to this term.
@@ -185,8 +194,8 @@ impl CommitLog for QuorumLog {
         true
     }
 
-    /// Fails if the batch has a forwarded request that may no longer be committed. Each such
-    /// request has a *receipt*, which reports its outcome through the log.
+    /// Fails if the batch has a forwarded request that may no longer be committed. Each forwarded
+    /// request in the batch has a [receipt](super::receipts).
     fn check_receipts(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         if batch.receipts().iter().all(|(id, _)| self.may_commit(id)) {
             Ok(())

@@ -1,8 +1,7 @@
 //! The forwarded requests that the leader has promised never to commit.
 //!
 //! A forwarded request carries a `ForwardId`, which consists of a term, a sender and a sequence
-//! number. A sender that has lost a reply asks the leader to *revoke* its requests up to a sequence
-//! number. It can then safely repeat those that the log does not contain (see `receipts.rs`).
+//! number. A sender [revokes](crate::writes) all of its requests up to a sequence number.
 
 use std::collections::HashMap;
 

@@ -1,10 +1,8 @@
 //! Reads the log files at any offset, concurrently with the thread that appends to them.
 //!
-//! A *record* is one write to the files. It holds *updates*, each of which discards the Raft
-//! entries after its `previous` entry and then appends new ones. A record has two parts: the
-//! *headers* describe all updates and entries, and the *values* are the stored values of those
-//! entries. The reader always loads the headers, and then asks `needs_values` whether to load the
-//! values too, because they can be large.
+//! The [parent module](super) describes records and updates. The reader always loads a record's
+//! headers, which describe all of its updates and entries, and then asks `needs_values` whether to
+//! load the values too, because they can be large.
 //!
 //! ```text
 //! headers  format, vote, ID of the last committed entry, updates until the end of the headers

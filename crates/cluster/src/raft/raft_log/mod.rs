@@ -1,9 +1,10 @@
 //! The Raft log of a cluster node, stored in the format of the write-ahead log (`log::wal` in
 //! `kvstore-embedded`).
 //!
-//! Updates that arrive while a sync is in progress are queued, and are then written together as the
-//! next record. At most one record is therefore unsynced at any time, and recovery works as it does
-//! on a single node.
+//! An *update* is one append, truncation or vote, and a *record* is one numbered write to the
+//! files. Updates that arrive while a sync is in progress are queued, and are then written together
+//! as the next record. At most one record is therefore unsynced at any time, and recovery works as
+//! it does on a single node.
 //!
 //! ```text
 //! headers  format (3), vote, commit index, then the updates

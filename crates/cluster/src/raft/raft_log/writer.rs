@@ -1,8 +1,8 @@
 //! The writer thread of the Raft log. It writes all queued updates with a single sync and deletes
 //! purged files, even while the disk is full.
 //!
-//! Each iteration takes the queued *updates* (appends, truncations and votes), writes them as one
-//! numbered *record*, and notifies the callers that wait for the sync.
+//! Each iteration takes the queued updates, writes them as one [record](super), and notifies the
+//! callers that wait for the sync.
 //!
 //! The thread does not decide which entries are purged. It follows `LogContents::deletable`, the
 //! number of the last record that is no longer needed.

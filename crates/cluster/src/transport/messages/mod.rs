@@ -3,9 +3,6 @@
 //! During an upgrade, a cluster contains nodes of two versions. Fields may be appended to a
 //! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
 //! which may only be sent to nodes that state a high enough version in the handshake.
-//!
-//! A node *forwards* the requests of its clients to the leader. A *tracked* request also carries a
-//! `ForwardId`, under which the leader logs a *receipt*, a copy of the request's replies.
 
 mod append;
 mod election;

@@ -1,5 +1,5 @@
-//! The wire format of *tracked* requests. Such a request carries a `ForwardId`, under which the
-//! leader logs a *receipt*, a copy of the request's replies.
+//! The wire format of *tracked* requests. Such a request was forwarded with a `ForwardId`,
+//! under which the leader logs its [receipt](crate::raft::receipts).
 
 use bytes::Bytes;
 use kvstore_types::{DecodeError, ForwardId, encoding::Reader as _};

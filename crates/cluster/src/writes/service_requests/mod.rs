@@ -5,21 +5,32 @@
 //! The result of a forwarded request is an `Option<Bytes>`. `Some` holds the response, and `None`
 //! means that nothing was executed and that the sender must handle the request itself.
 
-mod recipient;
+pub(super) mod recipient;
 mod wire;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvstore_embedded::replication::Replica;
-use kvstore_storage::{ForwardTopic, RejectionReason, StoreError};
+use kvstore_storage::{Budget, ForwardTopic, RejectionReason, StoreError};
 use kvstore_types::DecodeError;
 use tokio::time::timeout;
 
 use self::wire::{BROADCAST, ServiceReply, kind};
-use super::submission::{Submission, SubmissionResult, unknown};
+use super::{
+    forward::{Submission, SubmissionResult, unknown},
+    submit::Submitter,
+};
 use crate::{
-    member::LocalMember,
-    transport::{batch_codec::WriteReply, messages::RECEIPTS_VERSION, peers::ConnectionPurpose},
+    raft::{members::Members, timing::RaftTiming},
+    resources::Resources,
+    role::leadership::Leadership,
+    transport::{
+        batch_codec::WriteReply,
+        messages::RECEIPTS_VERSION,
+        peers::{ConnectionPurpose, Peers},
+    },
 };
 
 /// The number of entries to wait for after a reply that reports no writes.
@@ -40,14 +51,39 @@ impl SubmissionResult for Option<Bytes> {
         })
     }
 
-    /// A receipt is the copy of a response that the leader logs when it commits the request. The
-    /// sender finds the receipt in its own log if the reply has been lost.
     fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
         Ok(Some(response))
     }
 }
 
-impl<E: Replica> LocalMember<E> {
+/// Sends the requests of this node's service tier to other nodes.
+pub(crate) struct ServiceSender<E: Replica> {
+    id: u64,
+    members: Members,
+    peers: Arc<Peers>,
+    timing: RaftTiming,
+    budget: Budget,
+    leadership: Arc<Leadership<E>>,
+    submitter: Arc<Submitter<E>>,
+}
+
+impl<E: Replica> ServiceSender<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        leadership: &Arc<Leadership<E>>,
+        submitter: &Arc<Submitter<E>>,
+    ) -> Self {
+        Self {
+            id: resources.id,
+            members: resources.members.clone(),
+            peers: Arc::clone(&resources.peers),
+            timing: resources.timing,
+            budget: resources.budget.clone(),
+            leadership: Arc::clone(leadership),
+            submitter: Arc::clone(submitter),
+        }
+    }
+
     /// See [`kvstore_storage::ClusterNode::forward`].
     pub(crate) async fn forward_request(
         &self,
@@ -68,20 +104,24 @@ impl<E: Replica> LocalMember<E> {
         // `None` tells the caller that nothing was applied and that it must handle the request
         // itself. That is the case on the leader, where the closure runs instead of a remote call.
         // It is also the case if the leader is too old or there is no memory for forwarding.
-        let result = self.submit(request, || async {
-            if self.is_leader() { WriteReply::Done(Ok(None)) } else { WriteReply::NotLeader }
+        let result = self.submitter.submit(request, || async {
+            if self.leadership.is_leader() {
+                WriteReply::Done(Ok(None))
+            } else {
+                WriteReply::NotLeader
+            }
         });
         match result.await {
             Err(error) if matches!(error.rejection_reason(), Some(LeaderOutdated | MemoryFull)) => {
                 Ok(None)
             }
-            response => Ok(response?.map(|response| self.charge(response))),
+            response => Ok(response?.map(|response| charge(&self.budget, response))),
         }
     }
 
     /// See [`kvstore_storage::ClusterNode::broadcast`].
     pub(crate) async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
-        let members = self.membership();
+        let members = self.members.current();
         // `RECEIPTS_VERSION` is also the first message version with broadcasts. The version of a
         // node that is down is unknown, so that node is skipped and causes no delay.
         let recipients = members.nodes().filter(|(id, node)| {
@@ -110,18 +150,18 @@ impl<E: Replica> LocalMember<E> {
             if let Ok(Ok(reply)) = result
                 && let Ok(ServiceReply::Handled { response, .. }) = ServiceReply::decode(&reply)
             {
-                responses.push(self.charge(response));
+                responses.push(charge(&self.budget, response));
             }
         }
         responses
     }
+}
 
-    /// Counts a response against the memory budget if it fits. The response is delivered in
-    /// any case, because its request may have been applied.
-    fn charge(&self, response: Bytes) -> Bytes {
-        match self.budget.reserve(response.len() as u64) {
-            Some(reservation) => reservation.attach(response),
-            None => response,
-        }
+/// Counts a response against the memory budget if it fits. The response is delivered in
+/// any case, because its request may have been applied.
+fn charge(budget: &Budget, response: Bytes) -> Bytes {
+    match budget.reserve(response.len() as u64) {
+        Some(reservation) => reservation.attach(response),
+        None => response,
     }
 }

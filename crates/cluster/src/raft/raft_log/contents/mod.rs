@@ -1,7 +1,8 @@
 //! The in-memory state of the Raft log. An entry passes through these stages:
 //!
-//! 1. `append` adds the entry to the cache `recent`, and queues an *update* for the writer thread.
-//! 2. That thread writes the queued updates as one numbered *record*, and calls `mark_written`. The
+//! 1. `append` adds the entry to the cache `recent`, and queues an [update](super) for the writer
+//!    thread.
+//! 2. That thread writes the queued updates as one record, and calls `mark_written`. The
 //!    entry may now be evicted from the cache, because `index` can find it in the files.
 //! 3. `purge` removes the entry, so that the writer thread can delete its file.
 

@@ -1,8 +1,8 @@
 //! Finds the entries of the Raft log in its files.
 //!
-//! An *entry* has an *index*. A *record* is one write to the files, has a *number*, and holds any
-//! number of entries. Only about one record in every 64 KiB is indexed, so a read starts at the
-//! nearest indexed record at or before the entry that it needs.
+//! Entries are identified by their index, and [records](crate::raft::raft_log) by their number. A
+//! record holds any number of entries. Only about one record in every 64 KiB is indexed, so a read
+//! starts at the nearest indexed record at or before the entry that it needs.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 

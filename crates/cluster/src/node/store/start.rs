@@ -1,29 +1,20 @@
 //! Starts a cluster node: its state machine, its Raft instance and its background tasks.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
-use kvstore_embedded::{
-    EmbeddedConfig,
-    replication::{EngineReader, Replica},
-};
+use kvstore_embedded::{EmbeddedConfig, replication::Replica};
 use kvstore_storage::Clock;
-use tokio::{
-    runtime::{Handle, Runtime},
-    sync::watch,
-    time::Instant,
-};
-use tokio_util::sync::CancellationToken;
+use tokio::runtime::{Handle, Runtime};
 
 use super::{ClusterStore, MembershipSettings, PeerAcceptor};
 use crate::{
     bootstrap::catch_up,
     clock::ClusterClock,
     health::gauges::describe_metrics,
-    member::LocalMember,
-    membership::exclusion::ExclusionState,
+    node::LocalMember,
     raft::{
-        leader::KnownLeader,
         log_ends::LogEnds,
+        members::Members,
         network::PeerNetwork,
         quorum_log::QuorumLog,
         replication_receiver::ReplicationReceiver,
@@ -31,6 +22,7 @@ use crate::{
         state_machine::{Raft, StateMachine},
         timing::RaftTiming,
     },
+    resources::Resources,
     transport::{handshake::HandshakeSecrets, peers::Peers},
 };
 
@@ -68,48 +60,32 @@ impl<E: Replica> ClusterStore<E> {
         let raft = start_raft(&runtime, id, timing, network, state.clone())?;
         log.connect(raft.clone(), runtime.handle().clone());
 
-        let member = Arc::new(LocalMember {
+        let receiver =
+            ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied());
+        let resources = Resources {
             id,
-            reads: EngineReader::start(Arc::clone(&engine))?,
-            receiver: ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied()),
             engine,
+            members: Members::new(id, raft.clone()),
             raft,
             log,
             state,
             peers,
             snapshots,
-            contacts: Default::default(),
-            exclusion: ExclusionState::open(&config.data_dir, id),
+            receiver: Arc::new(receiver),
             log_ends,
-            read_rounds: Default::default(),
+            clock: Arc::new(ClusterClock::new(clock)),
             timing,
-            bootstrap_blocker: Default::default(),
-            checked_leader: Default::default(),
-            changing_voters: Default::default(),
-            quorum_shortage: Default::default(),
-            clock: ClusterClock::new(clock),
             budget: config.budget.clone(),
-            change_retention: config.change_retention,
-            leader: watch::Sender::new(KnownLeader::None),
-            writer: watch::Sender::new(None),
-            forward_queues: Default::default(),
-            write_gate: Default::default(),
-            merge_queue: Default::default(),
-            rejects_writes: Default::default(),
-            revoking: Default::default(),
-            started: Instant::now(),
-            term_started: Instant::now().into(),
-            has_resigned: Default::default(),
-            stopping: CancellationToken::new(),
-            configured_urls: membership.nodes,
-            listener_problem: membership.listener_problem,
-        });
-        member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
+        };
+        let member =
+            LocalMember::new(resources, config, membership.nodes, membership.listener_problem)?;
+        let member = Arc::new(member);
+        member.resources.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
 
         describe_metrics();
-        spawn_tasks(&runtime, &member, config.reclaim_interval, membership.bootstrap_blocker);
+        member.spawn_tasks(&runtime, config.reclaim_interval, membership.bootstrap_blocker);
 
-        let accept = peer_acceptor(Arc::clone(&member.peers), runtime.handle().clone());
+        let accept = peer_acceptor(Arc::clone(&member.resources.peers), runtime.handle().clone());
         Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
 }
@@ -150,28 +126,6 @@ fn start_raft(
     // `block_on` is not allowed.
     let created = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create_raft)).join());
     created.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)
-}
-
-fn spawn_tasks<E: Replica>(
-    runtime: &Runtime,
-    member: &Arc<LocalMember<E>>,
-    reclaim_every: Option<Duration>,
-    bootstrap_blocker: Option<String>,
-) {
-    let _enter = runtime.enter();
-
-    // This task is not canceled at shutdown, because it has to stop its writer first.
-    tokio::spawn(Arc::clone(member).run_writer_while_leader(reclaim_every));
-
-    member.spawn(LocalMember::track_leader);
-    member.spawn(LocalMember::run_election_timer);
-    member.spawn(LocalMember::transfer_when_impaired);
-    member.spawn(|member| member.form_cluster(bootstrap_blocker));
-    member.spawn(LocalMember::add_configured_nodes);
-    member.spawn(LocalMember::watch_members);
-    member.spawn(LocalMember::maintain_connections);
-    member.spawn(LocalMember::run_maintenance);
-    member.spawn(LocalMember::run_read_rounds);
 }
 
 fn peer_acceptor(peers: Arc<Peers>, runtime: Handle) -> PeerAcceptor {

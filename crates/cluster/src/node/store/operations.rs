@@ -1,6 +1,6 @@
 //! Implements the cluster and maintenance operations of a cluster node.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,20 +17,20 @@ use crate::features::COLLECTIONS;
 #[async_trait]
 impl<E: Replica> ClusterNode for ClusterStore<E> {
     async fn change_members(&self, change: MembershipChange) -> Result<(), StoreError> {
-        self.member.change_members(&change).await
+        self.member.membership.changes.change_members(&change).await
     }
 
     fn is_follower(&self) -> bool {
-        !self.member.is_leader()
+        !self.member.leadership.is_leader()
     }
 
     fn is_out_of_service(&self) -> bool {
-        self.member.is_out_of_service()
+        self.member.health.availability.is_out_of_service()
     }
 
     async fn resign(&self) {
-        self.member.has_resigned.store(true, Ordering::Relaxed);
-        self.member.transfer_leadership().await;
+        self.member.lifecycle.resign();
+        self.member.transfer.to_best_successor().await;
     }
 
     async fn forward(
@@ -39,43 +39,43 @@ impl<E: Replica> ClusterNode for ClusterStore<E> {
         body: Bytes,
         is_abandoned: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Bytes>, StoreError> {
-        self.member.forward_request(topic, body, is_abandoned).await
+        self.member.writes.service_sender.forward_request(topic, body, is_abandoned).await
     }
 
     async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
-        self.member.broadcast(body).await
+        self.member.writes.service_sender.broadcast(body).await
     }
 
     fn forwarded_requests(&self, topic: ForwardTopic) -> mpsc::Receiver<ForwardedRequest> {
-        self.member.open_forward_queue(topic)
+        self.member.writes.service_recipient.open_forward_queue(topic)
     }
 
     fn forwarded_merges(&self) -> mpsc::Receiver<ForwardedMerge> {
-        self.member.open_merge_queue()
+        self.member.writes.leader_writes.open_merge_queue()
     }
 
     fn set_write_gate(&self, gate: Arc<dyn WriteGate>) {
-        self.member.write_gate.get_or_init(|| gate);
+        self.member.writes.leader_writes.set_write_gate(gate);
     }
 
     fn supports_collections(&self) -> bool {
-        self.member.has_enabled(&COLLECTIONS)
+        self.member.membership.upgrade_gate.has_enabled(&COLLECTIONS)
     }
 
     async fn supports_reserve(&self) -> bool {
-        self.member.supports_reserve().await
+        self.member.membership.upgrade_gate.supports_reserve().await
     }
 
     fn may_collect_garbage(&self) -> bool {
         // Only the leader collects garbage, just as only the leader deletes expired keys.
-        self.member.local_writer().is_some()
+        self.member.leadership.serving_writer().is_some()
     }
 }
 
 #[async_trait]
 impl<E: Replica> Maintenance for ClusterStore<E> {
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.member.wait_for_read_barrier().await?;
+        self.member.read_barrier.wait().await?;
         self.member.reads.checkpoint().await
     }
 
@@ -87,14 +87,14 @@ impl<E: Replica> Maintenance for ClusterStore<E> {
         let member = Arc::downgrade(&self.member);
         let role =
             move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
-        Arc::clone(&self.member.engine).archive_source(Box::new(role))
+        Arc::clone(&self.member.resources.engine).archive_source(Box::new(role))
     }
 
     fn identity(&self) -> Option<String> {
-        self.member.engine.identity()
+        self.member.resources.engine.identity()
     }
 
     fn can_be_reopened(&self) -> bool {
-        self.member.engine.is_stuck()
+        self.member.resources.engine.is_stuck()
     }
 }

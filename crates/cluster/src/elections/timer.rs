@@ -10,15 +10,46 @@ use kvstore_embedded::replication::Replica;
 use openraft::{Instant as _, TokioInstant};
 use tokio::time::sleep;
 
-use crate::{member::LocalMember, transport::node_status::LeaderEligibility};
+use crate::{
+    health::node_health::NodeHealth,
+    raft::{members::Members, state_machine::Raft, timing::RaftTiming},
+    resources::Resources,
+    role::leadership::Leadership,
+    transport::node_status::LeaderEligibility,
+};
 
 /// Makes openraft ask for pre-votes first, so that an isolated node does not start a new term.
 const WITH_PRE_VOTE: bool = true;
 
-impl<E: Replica> LocalMember<E> {
+/// The background task that starts elections.
+pub(crate) struct ElectionTimer<E: Replica> {
+    id: u64,
+    raft: Raft,
+    members: Members,
+    timing: RaftTiming,
+    leadership: Arc<Leadership<E>>,
+    node_health: Arc<NodeHealth<E>>,
+}
+
+impl<E: Replica> ElectionTimer<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        leadership: &Arc<Leadership<E>>,
+        node_health: &Arc<NodeHealth<E>>,
+    ) -> Self {
+        Self {
+            id: resources.id,
+            raft: resources.raft.clone(),
+            members: resources.members.clone(),
+            timing: resources.timing,
+            leadership: Arc::clone(leadership),
+            node_health: Arc::clone(node_health),
+        }
+    }
+
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a
     /// learner.
-    pub(crate) async fn run_election_timer(self: Arc<Self>) {
+    pub(crate) async fn run(&self) {
         let timeout = self.timing.election;
         let mut jitter = Duration::ZERO;
         let mut last_attempt = None;
@@ -43,13 +74,13 @@ impl<E: Replica> LocalMember<E> {
 
             // Eligibility is ordered from best to worst. The worst, `Excluded`, means that the node
             // was removed or has diverged.
-            let eligibility = self.eligibility();
+            let eligibility = self.node_health.eligibility();
             let may_campaign = eligibility < LeaderEligibility::Excluded;
             self.switch_openraft_timer(may_campaign);
 
             let has_expired = silence > silence_max(timeout, had_leader, eligibility) + jitter;
             let is_sole_voter_at_startup =
-                last_attempt.is_none() && self.membership().voter_ids().eq([self.id]);
+                last_attempt.is_none() && self.members.current().voter_ids().eq([self.id]);
             if may_campaign && (is_sole_voter_at_startup || has_expired) {
                 last_attempt = Some(TokioInstant::now());
                 // If Raft has stopped, the next iteration ends the loop.
@@ -66,7 +97,7 @@ impl<E: Replica> LocalMember<E> {
     /// failed transfer if the other nodes are unable to win an election. That timer does not affect
     /// a leader without a transfer.
     fn switch_openraft_timer(&self, may_campaign: bool) {
-        let is_isolated_leader = self.raft.is_leader() && !self.has_quorum_replied();
+        let is_isolated_leader = self.raft.is_leader() && !self.leadership.has_quorum_replied();
         self.raft.runtime_config().elect(is_isolated_leader && may_campaign);
     }
 }

@@ -12,17 +12,18 @@ use parking_lot::Mutex;
 use crate::transport::node_status::NodeStatus;
 
 /// A member's reply to a poll.
-pub(crate) struct MemberContact {
+pub(crate) struct PollReply {
     pub(crate) at: Instant,
     pub(crate) round_trip: Duration,
     pub(crate) node: NodeStatus,
 }
 
+/// Only the [`Poller`](super::poller::Poller) changes this cache.
 #[derive(Default)]
-pub(crate) struct MemberContacts {
-    last: Mutex<HashMap<u64, Arc<MemberContact>>>,
-    /// The replies from the most recent polling round.
-    round: Mutex<Vec<Arc<MemberContact>>>,
+pub(crate) struct PollReplies {
+    last: Mutex<HashMap<u64, Arc<PollReply>>>,
+    /// The replies from the most recent round of polls.
+    round: Mutex<Vec<Arc<PollReply>>>,
     /// `None` until the first round has ended.
     max_applied: Mutex<Option<MaxApplied>>,
 }
@@ -34,13 +35,13 @@ struct MaxApplied {
     latest: u64,
 }
 
-impl MemberContacts {
-    pub(crate) fn record(&self, contact: &Arc<MemberContact>) {
-        self.last.lock().insert(contact.node.id, Arc::clone(contact));
+impl PollReplies {
+    pub(super) fn record(&self, reply: &Arc<PollReply>) {
+        self.last.lock().insert(reply.node.id, Arc::clone(reply));
     }
 
-    /// Records the replies from a polling round and the highest applied entry count of any member.
-    pub(crate) fn end_round(&self, replies: Vec<Arc<MemberContact>>, max_applied: u64) {
+    /// Records the replies from a round of polls and the highest applied entry count of any member.
+    pub(super) fn end_round(&self, replies: Vec<Arc<PollReply>>, max_applied: u64) {
         *self.round.lock() = replies;
 
         let mut rounds = self.max_applied.lock();
@@ -48,11 +49,11 @@ impl MemberContacts {
         *rounds = Some(MaxApplied { previous, latest: max_applied });
     }
 
-    pub(crate) fn last(&self, id: u64) -> Option<Arc<MemberContact>> {
+    pub(crate) fn last(&self, id: u64) -> Option<Arc<PollReply>> {
         self.last.lock().get(&id).cloned()
     }
 
-    pub(crate) fn last_round(&self) -> Vec<Arc<MemberContact>> {
+    pub(crate) fn last_round(&self) -> Vec<Arc<PollReply>> {
         self.round.lock().clone()
     }
 

@@ -18,8 +18,9 @@ use kvstore_types::{
 };
 use tokio::runtime::Runtime;
 
+use super::LocalMember;
 use crate::{
-    member::{ListenerProblem, LocalMember},
+    health::node_health::ListenerProblem,
     transport::{peer_connection::BoxStream, peers::PeerConnector},
 };
 
@@ -56,17 +57,16 @@ impl<E: Replica> ClusterStore<E> {
     /// Returns the time that is used for expiration. It is the timestamp of the last applied entry,
     /// so all nodes agree on it.
     fn now(&self) -> Timestamp {
-        self.member.engine.position().stamp
+        self.member.resources.engine.position().stamp
     }
 
     /// Waits until this node may serve a read with `consistency`, and returns the time of the read.
-    /// A linearizable read waits for the *read barrier*, after which this node has applied every
-    /// acknowledged write. A stale read does not wait, but fails if this node's data has *diverged*
-    /// from the data of the cluster.
+    /// A linearizable read waits for the [read barrier](crate::read_barrier). A stale read does not
+    /// wait, but fails if this node's data has diverged from the data of the cluster.
     async fn prepare_read(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
-            self.member.wait_for_read_barrier().await?;
-        } else if self.member.exclusion.has_diverged() {
+            self.member.read_barrier.wait().await?;
+        } else if self.member.lifecycle.exclusion().has_diverged() {
             return Err(RejectionReason::NodeDiverged.into());
         }
         Ok(self.now())
@@ -94,7 +94,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         projection: Projection,
         consistency: Consistency,
     ) -> StartedRead<'a> {
-        if consistency == Consistency::Stale && !self.member.exclusion.has_diverged() {
+        if consistency == Consistency::Stale && !self.member.lifecycle.exclusion().has_diverged() {
             self.member.reads.read(key, projection, self.now())
         } else {
             // This read must wait or fail, so it takes the general path, which is a boxed future.
@@ -140,7 +140,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn time(&self) -> Option<Timestamp> {
-        let clock = &self.member.clock;
+        let clock = &self.member.resources.clock;
         let cluster_time = clock.now().unwrap_or_else(|| clock.local_clock.now());
         Some(cluster_time.max(self.now()))
     }
@@ -163,7 +163,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let class = SpaceClass::of(&batch);
-        self.member.write(batch, class).await
+        self.member.writes.submitter.write(batch, class).await
     }
 
     async fn write_as(
@@ -171,16 +171,16 @@ impl<E: Replica> Store for ClusterStore<E> {
         batch: Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Result<Outcome, StoreError> {
-        self.member.write(batch, class).await
+        self.member.writes.submitter.write(batch, class).await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        self.member.restore(batch).await
+        self.member.writes.submitter.restore(batch).await
     }
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
-        let end = self.member.log.feed.end();
-        if let Some(reason) = self.member.exclusion.rejection_reason() {
+        let end = self.member.resources.log.feed.end();
+        if let Some(reason) = self.member.lifecycle.exclusion().rejection_reason() {
             return Err(reason.into());
         }
 
@@ -194,7 +194,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.check_change_feed().map(|()| self.member.log.feed.end())
+        self.check_change_feed().map(|()| self.member.resources.log.feed.end())
     }
 
     async fn read_changes(
@@ -203,19 +203,19 @@ impl<E: Replica> Store for ClusterStore<E> {
         wait: Duration,
     ) -> Result<ReservedRead<FeedPage>, StoreError> {
         // The cursor may come from a node that is ahead of this one.
-        if query.after.record > self.member.log.feed.end().record {
-            self.member.wait_for_read_barrier().await?;
+        if query.after.record > self.member.resources.log.feed.end().record {
+            self.member.read_barrier.wait().await?;
         }
 
         tokio::select! {
             biased;
-            reason = self.member.exclusion.wait_for_rejection() => Err(reason.into()),
+            reason = self.member.lifecycle.exclusion().wait_for_rejection() => Err(reason.into()),
             page = self.member.reads.changes(query, wait) => page,
         }
     }
 
     fn applied_revision(&self) -> Revision {
-        self.member.engine.position().revision
+        self.member.resources.engine.position().revision
     }
 
     fn capabilities(&self) -> StoreCapabilities {
@@ -223,8 +223,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn status(&self) -> StoreStatus {
-        let engine = &self.member.engine;
-        let (state, problem) = self.member.health();
+        let engine = &self.member.resources.engine;
+        let (state, problem) = self.member.health.node_health.report();
         let disk = engine.disk_usage();
 
         StoreStatus {
@@ -234,7 +234,7 @@ impl<E: Replica> Store for ClusterStore<E> {
             applied: self.applied_revision(),
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_used_bytes: disk.map(|disk| disk.used_bytes),
-            clock_ahead_micros: self.member.clock.ahead_micros(),
+            clock_ahead_micros: self.member.resources.clock.ahead_micros(),
             damage: None,
             cache: None,
             cluster: Some(self.member.cluster_status()),
@@ -246,7 +246,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn reject_waiting_writes(&self) {
-        self.member.reject_waiting_writes().await;
+        self.member.writes.submitter.reject_waiting_writes().await;
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
@@ -256,7 +256,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     async fn failed(&self) -> String {
         // The channel stays open because the state machine owns its sender. This wait therefore
         // ends only if there is a failure.
-        let mut failure = self.member.state.failure();
+        let mut failure = self.member.resources.state.failure();
         let reason = failure.wait_for(Option::is_some).await.ok();
         reason.and_then(|reason| reason.clone()).unwrap_or_default()
     }
@@ -266,7 +266,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn check_field_ttls(&self) -> Result<(), StoreError> {
-        self.member.check_field_ttls()
+        self.member.membership.upgrade_gate.check_field_ttls()
     }
 
     fn maintenance(&self) -> Option<&dyn Maintenance> {

@@ -1,6 +1,4 @@
-//! Tracks the current leader, and runs the writer while this node is the leader. The *writer* is
-//! the part of the engine that orders writes, evaluates them in commit groups and proposes each
-//! group to Raft. Every term of leadership gets a new writer.
+//! Runs the [writer](crate::role::leadership) while this node is the leader.
 //!
 //! A new leader first commits a blank entry. Once that entry is applied locally, so are all older
 //! entries, and the next commit group is evaluated against the latest state. Without this step,
@@ -9,75 +7,62 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, deliberate_bug};
-use openraft::{ServerState, async_runtime::WatchReceiver as _, metrics::RaftServerMetrics};
 use tokio::sync::watch;
 
-use super::{leader::KnownLeader, timing::RETRY_PAUSE};
-use crate::{member::LocalMember, raft_types::Types};
+use crate::{
+    clock::ClusterClock,
+    health::poller::Poller,
+    membership::upgrade_gate::UpgradeGate,
+    raft::{
+        quorum_log::QuorumLog,
+        state_machine::{Raft, StateMachine},
+        timing::RETRY_PAUSE,
+    },
+    resources::Resources,
+    role::{
+        leadership::{KnownLeader, Leadership},
+        lifecycle::Lifecycle,
+    },
+};
 
-impl<E: Replica> LocalMember<E> {
-    /// Tracks the current leader until the node shuts down.
-    pub(crate) async fn track_leader(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
-        let mut voted = self.log.raft_log.watch_vote();
-        let mut last_term = 0;
+/// The background task that starts and stops the writer.
+pub(crate) struct WriterTask<E: Replica> {
+    engine: Arc<E>,
+    raft: Raft,
+    log: Arc<QuorumLog>,
+    state: StateMachine,
+    clock: Arc<ClusterClock>,
+    lifecycle: Arc<Lifecycle>,
+    leadership: Arc<Leadership<E>>,
+    poller: Arc<Poller<E>>,
+    upgrade_gate: Arc<UpgradeGate<E>>,
+}
 
-        loop {
-            self.record_term_start(&mut last_term);
-            let current = metrics.borrow_watched().clone();
-            self.publish_leader(&current);
-
-            tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return },
-                _ = voted.changed() => {}
-            }
-        }
-    }
-
-    /// Records the time if this node's vote has moved beyond `last_term`, and updates `last_term`.
-    fn record_term_start(&self, last_term: &mut u64) {
-        let voted_term = self.log.raft_log.term();
-        if voted_term > *last_term {
-            *self.term_started.lock() = tokio::time::Instant::now();
-        }
-        *last_term = voted_term;
-    }
-
-    /// Notifies the subscribers of `self.leader` if the leader has changed.
-    fn publish_leader(&self, current: &RaftServerMetrics<Types>) {
-        let leader = self.leader_from(current);
-        if *self.leader.borrow() != leader {
-            report_leader_change(&leader, current);
-            self.leader.send_replace(leader);
-        }
-    }
-
-    /// Derives the current leader from Raft's metrics.
-    fn leader_from(&self, current: &RaftServerMetrics<Types>) -> KnownLeader {
-        let Some(id) = current.current_leader else { return KnownLeader::None };
-
-        // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log
-        // reports the new term even before the vote is synced, so a higher term there means that
-        // the leader in the metrics is out of date.
-        let term = current.vote.leader_id.term;
-        if self.log.raft_log.term() > term {
-            return KnownLeader::None;
-        }
-
-        if id == self.id {
-            let is_leading = current.state == ServerState::Leader;
-            return if is_leading { KnownLeader::Local(term) } else { KnownLeader::None };
-        }
-        match current.membership_config.get_node(&id) {
-            Some(node) => KnownLeader::Remote { id, url: node.addr.clone(), term },
-            None => KnownLeader::None,
+impl<E: Replica> WriterTask<E> {
+    pub(crate) fn new(
+        resources: &Resources<E>,
+        lifecycle: &Arc<Lifecycle>,
+        leadership: &Arc<Leadership<E>>,
+        poller: &Arc<Poller<E>>,
+        upgrade_gate: &Arc<UpgradeGate<E>>,
+    ) -> Self {
+        Self {
+            engine: Arc::clone(&resources.engine),
+            raft: resources.raft.clone(),
+            log: Arc::clone(&resources.log),
+            state: resources.state.clone(),
+            clock: Arc::clone(&resources.clock),
+            lifecycle: Arc::clone(lifecycle),
+            leadership: Arc::clone(leadership),
+            poller: Arc::clone(poller),
+            upgrade_gate: Arc::clone(upgrade_gate),
         }
     }
 
     /// Starts a writer each time this node becomes the leader, and stops it when the leadership
     /// ends.
-    pub(crate) async fn run_writer_while_leader(self: Arc<Self>, reclaim_every: Option<Duration>) {
-        let mut leader = self.leader.subscribe();
+    pub(crate) async fn run(&self, reclaim_every: Option<Duration>) {
+        let mut leader = self.leadership.watch_leader();
         while let Some(term) = self.wait_for_leadership(&mut leader).await {
             let is_prepared = self.prepare_to_lead(term).await;
             if !is_prepared {
@@ -93,7 +78,7 @@ impl<E: Replica> LocalMember<E> {
 
             self.serve_term(term, &writer, &mut leader).await;
 
-            self.writer.send_replace(None);
+            self.leadership.set_writer(None);
             // This waits for the outcome of the writer's last proposal, so the next writer never
             // overlaps with it.
             stop_writer(writer).await;
@@ -111,8 +96,8 @@ impl<E: Replica> LocalMember<E> {
             () = self.serve_with(writer) => {}
             _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
             _ = writer.committer.failed() => {}
-            _ = self.exclusion.wait_for_rejection() => {}
-            () = self.stopping.cancelled() => {}
+            _ = self.lifecycle.exclusion().wait_for_rejection() => {}
+            () = self.lifecycle.wait_for_stop() => {}
         }
     }
 
@@ -120,7 +105,7 @@ impl<E: Replica> LocalMember<E> {
     async fn wait_for_leadership(&self, leader: &mut watch::Receiver<KnownLeader>) -> Option<u64> {
         tokio::select! {
             biased;
-            () = self.stopping.cancelled() => None,
+            () = self.lifecycle.wait_for_stop() => None,
             current = leader.wait_for(|leader| matches!(leader, KnownLeader::Local(_))) => {
                 match current.as_deref() {
                     Ok(KnownLeader::Local(term)) => Some(*term),
@@ -135,9 +120,9 @@ impl<E: Replica> LocalMember<E> {
     async fn prepare_to_lead(&self, term: u64) -> bool {
         // The cluster time is derived from polls of the other members.
         if self.clock.now().is_none() {
-            self.poll_round().await;
+            self.poller.poll_round().await;
         }
-        if self.unavailable_reason().is_some() || self.clock.now().is_none() {
+        if self.lifecycle.unavailable_reason().is_some() || self.clock.now().is_none() {
             return false;
         }
 
@@ -154,7 +139,7 @@ impl<E: Replica> LocalMember<E> {
         reclaim_every: Option<Duration>,
     ) -> Option<Arc<EngineWriter<E>>> {
         self.log.set_leader_term(term);
-        self.correct_clock();
+        self.poller.correct_clock();
 
         let engine = Arc::clone(&self.engine);
         let time =
@@ -171,28 +156,10 @@ impl<E: Replica> LocalMember<E> {
     /// Makes `writer` available to requests, and enables features such as field TTLs once all
     /// members support them. This never completes.
     async fn serve_with(&self, writer: &Arc<EngineWriter<E>>) {
-        self.enable_features_before_serving(writer).await;
-        self.writer.send_replace(Some(Arc::clone(writer)));
-        self.enable_features_after_upgrade(writer).await;
+        self.upgrade_gate.enable_features_before_serving(writer).await;
+        self.leadership.set_writer(Some(Arc::clone(writer)));
+        self.upgrade_gate.enable_features_after_upgrade(writer).await;
         std::future::pending::<()>().await;
-    }
-}
-
-/// Logs and counts a change of the leader.
-fn report_leader_change(leader: &KnownLeader, current: &RaftServerMetrics<Types>) {
-    let has_leader = *leader != KnownLeader::None;
-    let node = match current.current_leader {
-        Some(id) if has_leader => current.membership_config.get_node(&id),
-        _ => None,
-    };
-
-    tracing::info!(
-        leader = node.map_or("none", |node| &node.addr),
-        term = current.vote.leader_id.term,
-        "the cluster leader changed"
-    );
-    if has_leader {
-        metrics::counter!("kvstore_cluster_leader_changes_total").increment(1);
     }
 }
 
