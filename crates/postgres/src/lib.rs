@@ -9,7 +9,6 @@ mod database;
 mod json_tag;
 mod limits;
 mod open;
-mod queued_write;
 mod redis_cache;
 
 pub use database::{

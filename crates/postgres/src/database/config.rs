@@ -12,10 +12,12 @@ use kvstore_types::limits::{
 use tokio_postgres::{Config, config::Host};
 
 use super::{
-    address::ConnectionString,
+    connect::{
+        connection_string::ConnectionString,
+        target::{ConnectTarget, DEFAULT_PORT},
+    },
     limits::{DATABASE_ARRIVAL_MS_MAX, DATABASE_WRITE_MS_MAX},
-    pooling::PoolingMode,
-    target::{ConnectTarget, DEFAULT_PORT},
+    pool::pooling_mode::PoolingMode,
 };
 
 const SECONDS_PER_HOUR: u64 = 3_600;

@@ -18,10 +18,12 @@ use kvstore_storage::{
 use tokio_postgres::Row;
 
 use super::{
-    connection::{DatabaseConnection, with_response_timeout},
-    error::QueryError,
-    pool::retried,
-    pooling::TransactionKind,
+    errors::query::QueryError,
+    pool::{
+        connection::{DatabaseConnection, with_response_timeout},
+        pooling_mode::TransactionKind,
+        retried,
+    },
     rows::{self, bigint},
     shared::PostgresState,
 };

@@ -101,98 +101,40 @@
 //! The pool uses `deadpool` directly instead of its PostgreSQL wrapper, because each connection has
 //! its own prepared statements and a task that counts the server's warnings.
 
-mod address;
-mod availability;
 mod background;
-mod cancel;
-mod capacity;
-mod clock_watch;
-mod commit;
-mod commit_holds;
-mod commit_outcome;
 mod config;
-mod connect_error;
-mod connection;
-mod connection_manager;
-mod distribute;
-mod error;
-mod examine;
-mod expiry_confirmation;
+pub(crate) mod connect;
+pub(crate) mod diagnostics;
+pub(crate) mod errors;
+pub(crate) mod expiry;
 mod feed;
-mod feed_switch;
 mod fence;
 mod field_ttls;
-mod group_builder;
-mod group_snapshot;
-mod idempotency_pruner;
-mod key_set;
 mod limits;
-mod migration_runner;
-mod page_builder;
-mod page_expiry;
-mod page_query;
-mod page_values;
-mod parameters;
-mod patched_values;
-mod plan;
-mod planned_key;
 mod pool;
-mod pool_state;
-mod pooled_connection;
-mod pooling;
-mod qualifier;
-mod queued_batch;
-mod read;
-mod read_batches;
-mod read_many;
-mod read_queue;
-mod read_range;
-mod reclaim;
-mod restore;
+pub(crate) mod reads;
 mod revisions;
-mod row_security;
 mod rows;
-mod saved_time;
-mod scan_bounds;
 mod schema;
-mod schema_change;
-mod session_setup;
 mod shared;
-mod snapshot;
-mod snapshot_request;
-mod sql_errors;
-mod startup;
 mod statements;
-mod statistics;
 mod store;
-mod sweep;
-mod table_lock;
-mod target;
-mod time;
-mod tls;
-mod upsert;
-mod visibility;
-mod workers;
-mod write_group;
-mod write_queue;
-mod write_request;
-mod write_scheduler;
-mod write_worker;
+mod store_clock;
+pub(crate) mod writes;
 
 pub use self::{
     config::{DatabaseParts, MigrationPolicy, PostgresConfig},
-    distribute::DistributeOutcome,
-    examine::DatabaseFacts,
-    pooling::{PoolingError, PoolingMode},
-    row_security::HIDDEN_ROWS_ADVICE,
-    schema::REQUIRED_SCHEMA,
-    workers::{CitusWorker, WorkerFacts},
+    diagnostics::{
+        citus_workers::{CitusWorker, WorkerFacts},
+        examine::DatabaseFacts,
+    },
+    pool::pooling_mode::{PoolingError, PoolingMode},
+    schema::{REQUIRED_SCHEMA, distribute::DistributeOutcome},
+    statements::row_security::HIDDEN_ROWS_ADVICE,
 };
 pub(crate) use self::{
-    distribute::distribute,
-    examine::examine,
-    feed_switch::switch_feed,
-    schema::{SchemaGoal, migrate},
+    diagnostics::examine::examine,
+    schema::{SchemaGoal, distribute::distribute, feed_switch::switch_feed, migrate},
     store::PostgresStore,
-    time::TimeSource,
+    store_clock::TimeSource,
 };

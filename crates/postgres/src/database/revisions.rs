@@ -22,9 +22,11 @@ use kvstore_types::Revision;
 use tokio_postgres::{Error, Row};
 
 use super::{
-    connection::{DatabaseConnection, with_response_timeout},
-    error::QueryError,
-    pooling::TransactionKind,
+    errors::query::QueryError,
+    pool::{
+        connection::{DatabaseConnection, with_response_timeout},
+        pooling_mode::TransactionKind,
+    },
     rows::{self, bigint},
     shared::{PostgresState, RevisionSource},
 };

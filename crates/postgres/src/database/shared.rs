@@ -16,12 +16,12 @@ use tokio_postgres::Row;
 
 use super::{
     config::PostgresConfig,
-    error::is_contention,
+    errors::query::is_contention,
     limits::DATABASE_LOCK_RETRY_MS_MAX,
     pool::{ConnectionPool, retried},
-    read_queue::ReadQueue,
+    reads::queue::ReadQueue,
     rows::{self, CLOCK_MICROS, CLOCK_SEQUENCE, CLOCK_SERVER},
-    time::PostgresStoreClock,
+    store_clock::PostgresStoreClock,
 };
 use crate::boot_instant::BootInstant;
 

@@ -18,24 +18,23 @@ use kvstore_types::{
 use tokio::sync::Semaphore;
 
 use super::{
-    availability::NO_STANDBY,
     background::BackgroundTask,
     config::PostgresConfig,
+    diagnostics::{
+        citus_workers::WorkerMonitor,
+        startup::{FirstContact, connect_and_check},
+        statistics::StatisticsSampler,
+    },
+    expiry::sweeper::Sweeper,
     feed::{ChangeFeed, FeedTrimmer},
     field_ttls::FieldTtlMonitor,
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
-    pool::ConnectionPool,
-    read_batches,
-    read_many::ReadSource,
-    row_security::HIDDEN_ROWS,
+    pool::{ConnectionPool, availability::NO_STANDBY},
+    reads::{several_keys::ReadSource, single_key, snapshot::PostgresSnapshot},
     shared::PostgresState,
-    snapshot::PostgresSnapshot,
-    startup::{FirstContact, connect_and_check},
-    statistics::StatisticsSampler,
-    sweep::Sweeper,
-    time::{PostgresStoreClock, TimeSource},
-    workers::WorkerMonitor,
-    write_queue::WriteQueue,
+    statements::row_security::HIDDEN_ROWS,
+    store_clock::{PostgresStoreClock, TimeSource},
+    writes::queue::WriteQueue,
 };
 use crate::boot_instant::BootInstant;
 
@@ -172,7 +171,7 @@ impl Store for PostgresStore {
         projection: Projection,
         _: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        read_batches::read(&self.shared, key, projection).await
+        single_key::read(&self.shared, key, projection).await
     }
 
     async fn read_many(

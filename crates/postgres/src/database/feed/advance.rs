@@ -13,10 +13,9 @@ use tokio_postgres::Row;
 
 use super::{log::commit_id, segment::CommitId};
 use crate::database::{
-    error::QueryError,
+    errors::query::QueryError,
     limits::{DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX},
-    pool::retried,
-    pooling::TransactionKind,
+    pool::{pooling_mode::TransactionKind, retried},
     rows,
     shared::PostgresState,
 };

@@ -13,8 +13,7 @@ use tokio_postgres::{Row, types::ToSql};
 
 use super::segment::{Commit, CommitId, LoggedChange, Segment};
 use crate::database::{
-    pool::retried,
-    pooling::TransactionKind,
+    pool::{pooling_mode::TransactionKind, retried},
     rows::{self, AFTER_HEADER, bigint},
     shared::PostgresState,
 };

@@ -9,8 +9,7 @@ use tokio_postgres::{Row, types::ToSql};
 
 use super::segment::CommitId;
 use crate::database::{
-    pool::retried,
-    pooling::TransactionKind,
+    pool::{pooling_mode::TransactionKind, retried},
     rows::{self, bigint},
     shared::PostgresState,
 };

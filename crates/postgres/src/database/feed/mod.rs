@@ -38,7 +38,7 @@ mod advance;
 mod log;
 mod logged_values;
 mod numbering_calls;
-mod page;
+mod page_builder;
 mod page_reader;
 mod reader;
 mod recent_commits;

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::advance::LogEnd;
 use crate::database::{
-    error::{is_contention, response_timeout_error},
+    errors::query::{is_contention, response_timeout_error},
     limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX},
 };
 

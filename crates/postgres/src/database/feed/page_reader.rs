@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    page::{FeedPageBuilder, PageSpace},
+    page_builder::{FeedPageBuilder, PageSpace},
     tail::LogTail,
 };
 use crate::database::{

@@ -13,8 +13,7 @@ use crate::database::{
     background::PeriodicJob,
     config::FeedRetention,
     limits::{FEED_STATEMENT_COMMITS_MAX, FEED_TRIM_BYTES_MAX},
-    pool::retried,
-    pooling::TransactionKind,
+    pool::{pooling_mode::TransactionKind, retried},
     rows::{self, bigint, micros},
     shared::PostgresState,
 };

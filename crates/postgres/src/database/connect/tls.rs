@@ -1,0 +1,136 @@
+//! TLS for database connections. It implements the certificate checks of each libpq `sslmode`.
+
+use std::{error::Error as _, path::Path, str::FromStr, sync::Arc};
+
+use kvstore_tls as tls;
+use rustls::{
+    ClientConfig, RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    crypto::CryptoProvider,
+};
+use tokio_postgres::{Socket, config::SslMode as DriverSslMode, tls::MakeTlsConnect};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// The `sslrootcert` value that selects the system's CA certificates.
+pub(super) const SYSTEM: &str = "system";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum SslMode {
+    Disable,
+    /// Uses TLS only if the server requires it, and accepts any certificate.
+    Allow,
+    /// Uses TLS if the server supports it, and accepts any certificate.
+    #[default]
+    Prefer,
+    /// Requires TLS, and accepts any certificate.
+    Require,
+    /// Requires TLS and a certificate from a trusted CA, but does not verify the host name.
+    VerifyCa,
+    /// Like `VerifyCa`, but also verifies the host name.
+    VerifyFull,
+}
+
+impl FromStr for SslMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "disable" => Ok(Self::Disable),
+            "allow" => Ok(Self::Allow),
+            "prefer" => Ok(Self::Prefer),
+            "require" => Ok(Self::Require),
+            "verify-ca" => Ok(Self::VerifyCa),
+            "verify-full" => Ok(Self::VerifyFull),
+            other => Err(format!(
+                "sslmode {other:?} is invalid; use disable, allow, prefer, require, verify-ca or \
+                 verify-full"
+            )),
+        }
+    }
+}
+
+impl SslMode {
+    /// Returns the TLS negotiation for the first connection attempt, and the fallback if the server
+    /// rejects it. Certificate verification is configured separately.
+    pub(crate) const fn attempts(self) -> (DriverSslMode, Option<DriverSslMode>) {
+        match self {
+            Self::Disable => (DriverSslMode::Disable, None),
+            Self::Allow => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
+            Self::Prefer => (DriverSslMode::Prefer, Some(DriverSslMode::Disable)),
+            Self::Require | Self::VerifyCa | Self::VerifyFull => (DriverSslMode::Require, None),
+        }
+    }
+}
+
+/// The TLS connector.
+pub(super) type PostgresTlsConnector = MakeRustlsConnect;
+
+pub(super) type PostgresTlsStream = <PostgresTlsConnector as MakeTlsConnect<Socket>>::Stream;
+
+/// Creates the connector for `mode`. `roots` is a file of CA certificates. If it is `system` or
+/// `None`, the system's CA certificates are used.
+///
+/// # Errors
+/// Returns a one-sentence description if the certificates cannot be used.
+pub(super) fn connector(
+    mode: SslMode,
+    roots: Option<&str>,
+) -> Result<PostgresTlsConnector, String> {
+    let provider = tls::provider();
+    // As in libpq, `require` verifies the certificate if CA certificates are specified.
+    let mode = if mode == SslMode::Require && roots.is_some() { SslMode::VerifyCa } else { mode };
+    let verifier: Arc<dyn ServerCertVerifier> = match mode {
+        SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => {
+            tls::any_certificate_verifier()
+        }
+        SslMode::VerifyCa => tls::any_name_verifier(ca_verifier(roots, &provider)?),
+        SslMode::VerifyFull => ca_verifier(roots, &provider)?,
+    };
+
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| format!("cannot set up TLS: {error}"))?;
+    let mut config =
+        builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+
+    // PostgreSQL requires this with `sslnegotiation=direct`.
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    Ok(MakeRustlsConnect::new(config))
+}
+
+fn ca_verifier(
+    roots: Option<&str>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<WebPkiServerVerifier>, String> {
+    let roots: RootCertStore = match roots {
+        None | Some(SYSTEM) => tls::load_system_roots(),
+        Some(path) => tls::load_roots_from_file(Path::new(path)),
+    }
+    .map_err(|reason| format!("{reason} (sslrootcert)"))?;
+
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    verifier.map_err(|error| format!("cannot use the certificates in sslrootcert: {error}"))
+}
+
+/// Explains the error in one sentence if the connection failed because of TLS. Such failures are
+/// permanent.
+pub(crate) fn describe_tls_failure(error: &tokio_postgres::Error) -> Option<String> {
+    let cause = error.source()?;
+    if let Some(tls_error) = tls::tls_error(cause) {
+        return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
+    }
+
+    // `tokio_postgres` has no error kinds for these cases, so match on the messages.
+    match cause.to_string().as_str() {
+        "server does not support TLS" => Some(
+            "the database does not support TLS, but sslmode requires it; enable TLS on the server \
+             (ssl = on), or set sslmode=prefer"
+                .into(),
+        ),
+        "no hostname provided for TLS handshake" => {
+            Some("sslmode requires TLS, but no host name is specified for the database".into())
+        }
+        _ => None,
+    }
+}

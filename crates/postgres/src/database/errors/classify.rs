@@ -1,0 +1,126 @@
+//! Predicates that classify the errors of the PostgreSQL driver, and their descriptions for the log.
+//!
+//! Three predicates describe connection failures:
+//!
+//! - `is_broken`: This node's own session has ended, so its connection must be closed.
+//! - `is_connection_lost`: Either the session is broken, or the Citus coordinator has lost a worker
+//!   and this node's connection is still usable. A retry may succeed in both cases.
+//! - `invalidates_pool`: The cause affects every connection, so all of them must be replaced.
+
+use std::error::Error as _;
+
+use tokio_postgres::{
+    Error,
+    error::{Severity, SqlState},
+};
+
+use crate::database::{
+    connect::tls::describe_tls_failure,
+    statements::row_security::{HIDDEN_ROWS, is_row_security_error},
+};
+
+/// The SQLSTATE class for lost or failed connections.
+const CONNECTION_EXCEPTION_CLASS: &str = "08";
+/// The SQLSTATE class for serialization failures, deadlocks and other forced rollbacks.
+const TRANSACTION_ROLLBACK_CLASS: &str = "40";
+/// The SQLSTATE class for canceled statements and server shutdowns.
+const OPERATOR_INTERVENTION_CLASS: &str = "57";
+
+/// Describes an error together with its cause, because the error's own message is often just "db
+/// error".
+pub(crate) fn describe_error(error: &Error) -> String {
+    if is_row_security_error(error) {
+        return HIDDEN_ROWS.to_owned();
+    }
+
+    if let Some(db) = error.as_db_error() {
+        if is_pooler_symptom(db.code()) {
+            return format!(
+                "{}: the database is behind a pooler in transaction mode; set --database-pooling \
+                 transaction",
+                db.message()
+            );
+        }
+        return format!("{} ({})", db.message(), db.code().code());
+    }
+
+    if let Some(certificate_error) = describe_tls_failure(error) {
+        return certificate_error;
+    }
+    match error.source() {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
+/// Returns whether the error indicates a missing or duplicate prepared statement, which is a
+/// symptom of transaction pooling.
+pub(super) fn is_pooler_symptom(code: &SqlState) -> bool {
+    [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
+}
+
+/// Returns whether this node's own session has ended.
+pub(crate) fn is_broken(error: &Error) -> bool {
+    match error.as_db_error() {
+        Some(reported) => match reported.parsed_severity() {
+            Some(severity) => matches!(severity, Severity::Fatal | Severity::Panic),
+            // Only a pooler omits the severity.
+            None => is_session_terminated(reported.code()),
+        },
+        // An error without a code means a broken connection if it came from the socket and not from
+        // the codec.
+        None => {
+            error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>())
+        }
+    }
+}
+
+/// Returns whether this node's session has ended, or a session between the Citus coordinator and a
+/// worker. Citus reports the loss of a worker with the same codes, but as an ordinary error.
+pub(crate) fn is_connection_lost(error: &Error) -> bool {
+    is_broken(error) || error.code().is_some_and(is_session_terminated)
+}
+
+fn is_session_terminated(code: &SqlState) -> bool {
+    let terminated = [
+        SqlState::ADMIN_SHUTDOWN,
+        SqlState::CRASH_SHUTDOWN,
+        SqlState::CANNOT_CONNECT_NOW,
+        SqlState::IDLE_SESSION_TIMEOUT,
+    ];
+    // `25P03` is `idle_in_transaction_session_timeout`. `25P04` is `transaction_timeout`, which was
+    // added in PostgreSQL 17.
+    let timed_out = ["25P03", "25P04"];
+
+    terminated.contains(code)
+        || is_in_class(code, CONNECTION_EXCEPTION_CLASS)
+        || timed_out.contains(&code.code())
+}
+
+/// Returns whether all pooled connections should be discarded, because their server has become
+/// read-only or is shutting down, or because new connections must check the role's policies.
+pub(crate) fn invalidates_pool(error: &Error) -> bool {
+    let is_shutdown = error.code() == Some(&SqlState::ADMIN_SHUTDOWN) && is_broken(error);
+    is_shutdown || is_read_only(error) || is_row_security_error(error)
+}
+
+/// Returns whether a write was rejected because the transaction is read-only.
+pub(crate) fn is_read_only(error: &Error) -> bool {
+    error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
+}
+
+/// Returns whether a retry may succeed, which is the case after a serialization failure, a deadlock
+/// or a lock timeout.
+pub(crate) fn is_conflict(error: &Error) -> bool {
+    let Some(code) = error.code() else { return false };
+    is_in_class(code, TRANSACTION_ROLLBACK_CLASS) || *code == SqlState::LOCK_NOT_AVAILABLE
+}
+
+/// Returns whether the statement was canceled or the server is shutting down.
+pub(super) fn is_operator_intervention(code: &SqlState) -> bool {
+    is_in_class(code, OPERATOR_INTERVENTION_CLASS)
+}
+
+fn is_in_class(code: &SqlState, class: &str) -> bool {
+    code.code().starts_with(class)
+}

@@ -1,0 +1,70 @@
+//! Removes the idempotency records that are too old or exceed the size limit, for `sweep.rs`.
+
+use std::time::Duration;
+
+use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX, metrics};
+use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
+
+use super::reclaim::Backlog;
+use crate::database::{
+    pool::retried,
+    rows::{self, bigint, micros},
+    shared::PostgresState,
+};
+
+const REMOVED_MAX: u64 = RECLAIM_ITEMS_MAX as u64;
+
+pub(super) struct IdempotencyPruner {
+    bytes_max: u64,
+    /// Records with this timestamp or an earlier one must be removed to stay within `bytes_max`.
+    size_cutoff: i64,
+}
+
+impl IdempotencyPruner {
+    pub(crate) const fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, size_cutoff: i64::MIN }
+    }
+
+    /// Finds the records that exceed the size limit. This reads all records.
+    #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
+    pub(super) async fn check_size(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
+        let bytes_max = bigint(self.bytes_max);
+        let row = retried!(shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]))?;
+
+        let newest_beyond_limit: Option<i64> = rows::column(&row, 0)?;
+        self.size_cutoff = newest_beyond_limit.unwrap_or(i64::MIN);
+
+        let total_bytes = rows::number(&row, 1)?;
+        metrics::publish(vec![("idempotency_bytes", total_bytes as f64)]);
+        Ok(())
+    }
+
+    /// Removes a bounded number of records. Expired records go first, so that only the others are
+    /// reported as dropped early.
+    pub(super) async fn prune(
+        &self,
+        shared: &PostgresState,
+        now: Timestamp,
+    ) -> Result<Backlog, StoreError> {
+        let retention = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS));
+        let age_cutoff = now.as_micros().saturating_sub(retention);
+        if remove_until(shared, age_cutoff).await? == REMOVED_MAX {
+            return Ok(Backlog::MayRemain);
+        }
+
+        let is_over_limit = self.size_cutoff > age_cutoff;
+        let evicted = if is_over_limit { remove_until(shared, self.size_cutoff).await? } else { 0 };
+        early_evictions::count(evicted);
+        if evicted > 0 {
+            early_evictions::warn(Timestamp::from_micros(self.size_cutoff), now);
+        }
+
+        Ok(if evicted == REMOVED_MAX { Backlog::MayRemain } else { Backlog::Empty })
+    }
+}
+
+/// Removes up to `REMOVED_MAX` records whose timestamp is `cutoff` or earlier, and counts them.
+async fn remove_until(shared: &PostgresState, cutoff: i64) -> Result<u64, StoreError> {
+    let limit = bigint(REMOVED_MAX);
+    retried!(shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))
+}

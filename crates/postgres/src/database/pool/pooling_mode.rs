@@ -1,0 +1,140 @@
+//! Defines `PoolingMode`, which specifies whether a connection keeps one server process for its
+//! whole lifetime. Behind PgBouncer in transaction mode, each transaction may use a different
+//! process, so session state such as prepared statements, settings and locks cannot be used.
+//!
+//! In that mode, any statement that may wait for row locks runs in a transaction that sets the
+//! timeouts (`DatabaseConnection::with_timeouts`). A plain read needs no transaction, because only
+//! a schema change can block it, and it is canceled a second after its caller stops waiting.
+//!
+//! Transaction mode costs a new plan for every statement, and one more round trip for a single
+//! write. Nodes in both modes can share a database. PgBouncer needs neither
+//! `max_prepared_statements` nor `ignore_startup_parameters`.
+//!
+//! If a node uses session mode behind a transaction pooler, the result depends on whether the
+//! pooler tracks prepared statements. If it does not, the node's prepared statements fail. If it
+//! does, requests succeed, but the node's session settings leak to other clients. PgBouncer can
+//! track prepared statements since version 1.21, and does so by default since 1.24.
+
+use std::{fmt, str::FromStr};
+
+use crate::database::limits::{
+    DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX,
+};
+
+/// How long a client connection keeps the same server session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PoolingMode {
+    /// The session lasts as long as the connection. This applies without a pooler or with a pooler
+    /// in session mode.
+    #[default]
+    Session,
+    Transaction,
+}
+
+/// The error returned for an unknown pooling mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("pooling must be `session` or `transaction`")]
+pub struct PoolingError;
+
+impl PoolingMode {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Session => "session",
+            Self::Transaction => "transaction",
+        }
+    }
+}
+
+impl fmt::Display for PoolingMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for PoolingMode {
+    type Err = PoolingError;
+
+    fn from_str(text: &str) -> Result<Self, PoolingError> {
+        [Self::Session, Self::Transaction]
+            .into_iter()
+            .find(|pooling| pooling.as_str() == text)
+            .ok_or(PoolingError)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionKind {
+    /// Several reads that share one snapshot.
+    Snapshot,
+    /// A write, whose commit must wait for the disk.
+    Write,
+}
+
+/// The messages that begin each kind of transaction on one connection.
+pub(super) struct BeginStatements {
+    snapshot: String,
+    write: Vec<String>,
+}
+
+impl BeginStatements {
+    /// With transaction pooling, the statements also apply the settings that a session would have.
+    pub(crate) fn new(pooling: PoolingMode) -> Self {
+        let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+        if pooling == PoolingMode::Session {
+            return Self { snapshot: snapshot.into(), write: vec!["BEGIN".into()] };
+        }
+
+        let limits = format!(
+            "{}; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}",
+            statement_limits().join("; ")
+        );
+
+        // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
+        // REPEATABLE READ transaction take its snapshot at this point.
+        let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
+            WHERE current_setting('synchronous_commit') = 'off'";
+
+        Self {
+            snapshot: format!("{snapshot}; {limits}"),
+            write: vec![format!(
+                "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {ENABLE_WARNINGS}; \
+                 {enable_synchronous_commit}"
+            )],
+        }
+    }
+
+    /// Makes writes use the coordinator's settings on the workers of Citus too. Citus forwards
+    /// neither the settings of a session nor calls of `set_config`, but only `SET LOCAL`.
+    pub(super) fn extend_to_workers(&mut self, synchronous_commit: &str) {
+        // A write must be durable, so `off` is not passed on.
+        let mode = match synchronous_commit {
+            "local" | "remote_write" | "remote_apply" => synchronous_commit,
+            _ => "on",
+        };
+
+        // Citus forwards the whole message that contains a setting, so each setting is sent in a
+        // separate message.
+        self.write.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
+        self.write.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
+        self.write.extend(statement_limits());
+        self.write.push(ENABLE_WARNINGS.into());
+    }
+
+    pub(crate) fn get(&self, kind: TransactionKind) -> &[String] {
+        match kind {
+            TransactionKind::Snapshot => std::slice::from_ref(&self.snapshot),
+            TransactionKind::Write => &self.write,
+        }
+    }
+}
+
+/// PostgreSQL sends a warning if a standby did not confirm a commit.
+const ENABLE_WARNINGS: &str = "SET LOCAL client_min_messages = warning";
+
+fn statement_limits() -> [String; 2] {
+    [
+        format!("SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}"),
+        format!("SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}"),
+    ]
+}

@@ -1,0 +1,230 @@
+//! Prepares the server session of a new connection, for `connection_manager.rs`. It checks the role
+//! and the schema, applies the settings, detects the features of the table and prepares the
+//! statements.
+//!
+//! In *session* mode, a connection keeps its server session, with its settings and prepared
+//! statements. A *transaction pooler*, such as PgBouncer, may use another session for each
+//! transaction. The table is *distributed* if the Citus extension has sharded it across workers.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio_postgres::{
+    Client, Error,
+    types::{ToSql, Type},
+};
+
+use super::{
+    availability::report_fsync_off,
+    pooling_mode::{BeginStatements, PoolingMode},
+    state::PoolState,
+};
+use crate::database::{
+    config::{MigrationPolicy, PostgresConfig},
+    errors::connect::{ConnectError, SchemaError},
+    limits::{
+        DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_START_WAIT_MS_MAX,
+        DATABASE_STATEMENT_MS_MAX,
+    },
+    schema::{self, SchemaGoal, distribute::is_distributed, feed_switch::has_triggers},
+    statements::{Statements, qualifier::SchemaQualifier, row_security::RowAccess},
+    store_clock::PostgresStoreClock,
+};
+
+pub(super) struct SessionSetup {
+    pub(crate) pooling: PoolingMode,
+    /// Unprepared statements that all connections share in transaction pooling mode.
+    shared_statements: Mutex<Option<Arc<Statements>>>,
+    migrate: MigrationPolicy,
+    time: Arc<PostgresStoreClock>,
+    is_migrated: AtomicBool,
+}
+
+/// The properties and statements of a newly configured session.
+pub(super) struct PreparedSession {
+    /// The start time of the database server, which identifies its current run.
+    pub(crate) server: i64,
+    pub(crate) is_distributed: bool,
+    pub(crate) statements: Arc<Statements>,
+    pub(crate) begin: BeginStatements,
+    /// Whether statements fail if row-level security starts to apply.
+    pub(super) notices_hidden_rows: bool,
+}
+
+/// The row-level security policies of a role that can see all rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RolePolicies {
+    None,
+    AllowAllRows,
+}
+
+impl SessionSetup {
+    pub(crate) const fn new(config: &PostgresConfig, time: Arc<PostgresStoreClock>) -> Self {
+        Self {
+            pooling: config.pooling,
+            shared_statements: Mutex::new(None),
+            migrate: config.migrate,
+            time,
+            is_migrated: AtomicBool::new(false),
+        }
+    }
+
+    /// Migrates the schema if necessary and configures the session.
+    pub(crate) async fn prepare(
+        &self,
+        client: &Client,
+        pool: &PoolState,
+    ) -> Result<PreparedSession, ConnectError> {
+        let shared_statements = self.shared_statements.lock().clone();
+        let schema = shared_statements.map(|shared| shared.schema.clone()).unwrap_or_default();
+
+        // This comes first, because a hidden schema version would lead to new, empty tables.
+        let policies = check_row_access(client, &schema, pool).await?;
+        self.migrate_once(client).await?;
+        let server = self.configure_session(client, &schema, policies).await?;
+
+        let (is_distributed, is_feed_on) =
+            tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
+        pool.is_feed_on.store(is_feed_on, Ordering::Release);
+        if is_distributed {
+            pool.record_distributed();
+        }
+        detect_field_ttls(client, &schema, pool).await?;
+
+        // Behind a transaction pooler, hidden rows are detected by a guard clause in each query
+        // (`row_security.rs`). Citus would evaluate that clause on its workers, which lack most of
+        // the tables.
+        let can_detect_policies = self.pooling == PoolingMode::Session || !is_distributed;
+        let notices_hidden_rows = policies == RolePolicies::None && can_detect_policies;
+        let has_guards = notices_hidden_rows;
+        let statements = self.statements(client, has_guards).await?;
+
+        let mut begin = BeginStatements::new(self.pooling);
+        if is_distributed {
+            let setting = client.query_typed_one("SHOW synchronous_commit", &[]).await?;
+            begin.extend_to_workers(setting.try_get(0)?);
+        }
+
+        Ok(PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows })
+    }
+
+    /// Migrates or checks the schema, unless an earlier connection has done so.
+    async fn migrate_once(&self, client: &Client) -> Result<(), SchemaError> {
+        if self.is_migrated.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let wait = Duration::from_millis(DATABASE_START_WAIT_MS_MAX);
+        let ran = schema::ensure(client, self.migrate, SchemaGoal::Required, wait).await?;
+        if ran > 0 {
+            tracing::info!(migrations = ran, "the database schema was created or migrated");
+        }
+
+        self.is_migrated.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Sets the session's timeouts and makes its commits synchronous, except with transaction
+    /// pooling, where each transaction applies these settings itself. Also updates the store clock,
+    /// and returns the start time of the server.
+    async fn configure_session(
+        &self,
+        client: &Client,
+        schema: &SchemaQualifier,
+        policies: RolePolicies,
+    ) -> Result<i64, Error> {
+        // With `row_security = off`, a policy that is added later makes statements fail instead of
+        // hiding rows. A role that is already subject to policies keeps it on, because all of its
+        // statements would otherwise fail.
+        let row_security = match policies {
+            RolePolicies::None => "off",
+            RolePolicies::AllowAllRows => "on",
+        };
+        let limits =
+            [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
+                .map(|ms| format!("{ms}ms"));
+        let [statement, lock, idle] = &limits;
+
+        let row = match self.pooling {
+            PoolingMode::Session => {
+                let values: [&(dyn ToSql + Sync); 4] = [statement, lock, idle, &row_security];
+                let parameters = values.map(|value| (value, Type::TEXT));
+                client
+                    .query_typed_one(include_str!("../sql/begin_connection.sql"), &parameters)
+                    .await?
+            }
+            PoolingMode::Transaction => {
+                let sql = schema.qualify(include_str!("../sql/begin_pooled.sql"));
+                client.query_typed_one(&sql, &[]).await?
+            }
+        };
+
+        self.time.observe_saved(row.try_get("store_time")?);
+        if row.try_get::<_, &str>("fsync")? == "off" {
+            report_fsync_off("the database");
+        }
+        row.try_get("server")
+    }
+
+    /// Returns the statements for a new connection. A session prepares its own. With transaction
+    /// pooling, all connections share one unprepared set, which is rebuilt if `has_guards` changes.
+    async fn statements(
+        &self,
+        client: &Client,
+        has_guards: bool,
+    ) -> Result<Arc<Statements>, Error> {
+        if self.pooling == PoolingMode::Session {
+            return Statements::prepare(client).await.map(Arc::new);
+        }
+
+        let shared_statements = self.shared_statements.lock().clone();
+        let statements = match shared_statements {
+            Some(shared) if shared.has_guards == has_guards => return Ok(shared),
+            Some(shared) => Arc::new(shared.to_unprepared(shared.schema.clone(), has_guards)),
+            None => Statements::describe(client, has_guards).await?,
+        };
+        Ok(Arc::clone(self.shared_statements.lock().insert(statements)))
+    }
+}
+
+/// Fails if row-level security hides rows from the role, because stored keys would look missing.
+pub(super) async fn check_row_access(
+    client: &Client,
+    schema: &SchemaQualifier,
+    pool: &PoolState,
+) -> Result<RolePolicies, ConnectError> {
+    let access = RowAccess::check(client, schema).await?;
+
+    pool.availability.record_hidden_rows(matches!(access, RowAccess::Hidden(_)));
+    match access {
+        RowAccess::Hidden(causes) => {
+            // The cached plans of other connections may not reflect the change yet.
+            pool.invalidate_all();
+            Err(SchemaError::HiddenRows(causes).into())
+        }
+        RowAccess::Unrestricted => Ok(RolePolicies::None),
+        RowAccess::AllowedByPolicies => Ok(RolePolicies::AllowAllRows),
+    }
+}
+
+/// Lets a node support field TTLs from its first request on, if they are enabled.
+async fn detect_field_ttls(
+    client: &Client,
+    schema: &SchemaQualifier,
+    pool: &PoolState,
+) -> Result<(), Error> {
+    if pool.has_field_ttls.load(Ordering::Acquire) {
+        return Ok(());
+    }
+
+    let sql = schema.qualify(include_str!("../sql/has_field_ttls.sql"));
+    let is_enabled = client.query_typed_one(&sql, &[]).await?.try_get(0)?;
+    pool.has_field_ttls.fetch_or(is_enabled, Ordering::AcqRel);
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Defines `PoolState`, which holds what the connections of a pool have learned about the database,
+//! and decides when all of them must be replaced.
+//!
+//! Each connection remembers the pool's *generation* from the time when it was opened. Advancing the
+//! generation invalidates all existing connections.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use super::availability::DatabaseAvailability;
+
+pub(super) struct PoolState {
+    pub(crate) availability: DatabaseAvailability,
+    /// Whether Citus has sharded the table.
+    pub(crate) is_distributed: AtomicBool,
+    /// Whether the change feed's triggers existed when this node last checked.
+    pub(crate) is_feed_on: AtomicBool,
+    /// Set once this node has seen that field TTLs are enabled.
+    pub(crate) has_field_ttls: AtomicBool,
+    generation: AtomicU64,
+    /// The server incarnations seen so far. An incarnation is one run of a database server, and is
+    /// identified by its start time in microseconds.
+    servers: Mutex<Vec<i64>>,
+}
+
+impl PoolState {
+    pub(crate) fn new() -> Self {
+        Self {
+            availability: DatabaseAvailability::default(),
+            is_distributed: AtomicBool::new(false),
+            is_feed_on: AtomicBool::new(true),
+            has_field_ttls: AtomicBool::new(false),
+            generation: AtomicU64::new(0),
+            servers: Mutex::default(),
+        }
+    }
+
+    pub(super) fn record_distributed(&self) {
+        let was_distributed = self.is_distributed.swap(true, Ordering::AcqRel);
+        if !was_distributed {
+            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
+        }
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Invalidates all existing connections. Each one is closed once it is no longer in use.
+    pub(super) fn invalidate_all(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Invalidates existing connections if `server` has not been seen before, and returns the new
+    /// generation. An unseen incarnation is a new primary or a restarted server, and the old
+    /// primary may still respond if it was not shut down. All incarnations are remembered, so that
+    /// connections are not invalidated repeatedly if several servers accept writes at the same
+    /// time.
+    pub(super) fn invalidate_if_new_server(&self, server: i64) -> Option<u64> {
+        let mut servers = self.servers.lock();
+        if servers.contains(&server) {
+            return None;
+        }
+
+        servers.push(server);
+        let is_first_server = servers.len() == 1;
+        if is_first_server {
+            return None;
+        }
+
+        let previous_generation = self.generation.fetch_add(1, Ordering::AcqRel);
+        Some(previous_generation + 1)
+    }
+}

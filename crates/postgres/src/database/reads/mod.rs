@@ -1,0 +1,8 @@
+//! Reads entries.
+
+pub(crate) mod queue;
+mod range;
+mod read;
+pub(crate) mod several_keys;
+pub(crate) mod single_key;
+pub(crate) mod snapshot;

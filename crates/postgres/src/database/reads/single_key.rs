@@ -1,0 +1,175 @@
+//! Combines concurrent single-key reads into one statement, because the cost of a read is mostly
+//! per statement and not per row.
+//!
+//! If no statement is in flight, a read is sent immediately. Otherwise reads accumulate, and the
+//! next task that finishes its statement picks them up. A statement is always sent after its reads
+//! arrived, so each read sees all writes that were acknowledged before it (clause C4 of the storage
+//! contract).
+//!
+//! The shared statement returns only small values. A key is read again with its own statement
+//! (`ReadIndividually`) if its value is needed but missing from the row, or if it has just expired.
+
+use std::{convert::identity, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use kvstore_storage::{
+    RejectionReason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
+};
+use kvstore_types::{Entry, Key, Projection};
+use tokio::{sync::oneshot, time::timeout};
+use tokio_postgres::Row;
+
+use super::queue::{BatchedRead, ReadWaiter};
+use crate::database::{
+    errors::query::{QueryError, response_timeout_error},
+    expiry::visibility::{RowVisibility, visibility_of},
+    limits::DATABASE_SMALL_VALUE_BYTES,
+    pool::retried,
+    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, NO_INLINE_VALUES, bigint},
+    shared::PostgresState,
+};
+
+/// Reads one key, combining the read with any concurrent ones.
+pub(crate) async fn read(
+    shared: &Arc<PostgresState>,
+    key: &Key,
+    projection: Projection,
+) -> Result<Option<Entry>, StoreError> {
+    let (reply, result) = oneshot::channel();
+    let needs_task = shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })?;
+    if needs_task {
+        tokio::spawn(ReadTask { shared: Arc::clone(shared), is_finished: false }.run());
+    }
+
+    // Each statement has its own timeout, but a queued read may have to wait for several
+    // statements.
+    let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
+    let read = match result {
+        Ok(Ok(read)) => read?,
+        Ok(Err(_)) => {
+            return Err(RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly"));
+        }
+        Err(_) => return Err(response_timeout_error()),
+    };
+
+    match (read, projection) {
+        (BatchedRead::Read(None), _) => Ok(None),
+        (BatchedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
+        (BatchedRead::Read(Some(entry)), Projection::Full) => {
+            Ok(Some(reserve_for_entry(&shared.budget, entry)?))
+        }
+        (BatchedRead::ReadIndividually { .. }, Projection::Header) => {
+            shared.read(key, projection).await
+        }
+        (BatchedRead::ReadIndividually { value_len }, Projection::Full) => {
+            let reservation = ValueReservation::reserve(&shared.budget, key, value_len)?;
+            let Some(mut entry) = shared.read(key, projection).await? else { return Ok(None) };
+            entry.value = entry.value.map(|value| reservation.attach(value));
+            Ok(Some(entry))
+        }
+    }
+}
+
+/// A task that serves queued reads until the queue is empty.
+struct ReadTask {
+    shared: Arc<PostgresState>,
+    is_finished: bool,
+}
+
+impl ReadTask {
+    async fn run(mut self) {
+        while !self.is_finished {
+            let group = self.shared.reads.take();
+            self.shared.read_group(group).await;
+            self.is_finished = !self.shared.reads.should_continue();
+        }
+    }
+}
+
+impl Drop for ReadTask {
+    /// If the task has panicked, this prevents queued reads from waiting forever.
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.shared.reads.fail();
+        }
+    }
+}
+
+impl PostgresState {
+    async fn read_group(&self, group: Vec<ReadWaiter>) {
+        match self.query_group(&group).await {
+            Ok(results) => {
+                for (waiter, result) in group.into_iter().zip(results) {
+                    // The caller may have stopped waiting.
+                    let _ = waiter.reply.send(result);
+                }
+            }
+            Err(error)
+                if group.len() > 1
+                    && error.may_affect_only_some_keys(self.pool.is_distributed()) =>
+            {
+                // Read each key separately, so that one bad row or shard does not fail all reads.
+                let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
+                Box::pin(join_all(reads)).await;
+            }
+            Err(error) => {
+                let error = error.into_store_error();
+                for waiter in group {
+                    let _ = waiter.reply.send(Err(error.clone()));
+                }
+            }
+        }
+    }
+
+    async fn query_group(
+        &self,
+        group: &[ReadWaiter],
+    ) -> Result<Vec<Result<BatchedRead, StoreError>>, QueryError> {
+        let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
+        let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
+        let inline_max =
+            if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { NO_INLINE_VALUES };
+        // `retried!` runs the query on a connection from the pool, which it names `pooled`.
+        // `identity` leaves the error as a `QueryError`, which `read_group` needs to examine.
+        let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
+
+        let mut found = foldhash::HashMap::default();
+        for row in &rows {
+            found.insert(rows::column::<&str>(row, rows::KEY)?, row);
+        }
+
+        let results = group.iter().map(|waiter| match found.get(waiter.key.as_str()) {
+            Some(row) => self.result_from_row(waiter, row),
+            None => Ok(BatchedRead::Read(None)),
+        });
+        Ok(results.collect())
+    }
+
+    fn result_from_row(&self, waiter: &ReadWaiter, row: &Row) -> Result<BatchedRead, StoreError> {
+        let stored = rows::stored(row)?;
+        let header = stored.header;
+        let now = self.time.at(rows::column(row, ENTRY_CLOCK)?);
+
+        let read_individually = BatchedRead::ReadIndividually { value_len: header.value_len };
+        match visibility_of(&stored, now) {
+            RowVisibility::Missing => return Ok(BatchedRead::Read(None)),
+            // A writer may still treat this entry as live, so the row does not prove its absence.
+            RowVisibility::JustExpired => return Ok(read_individually),
+            RowVisibility::Live => {}
+        }
+
+        let entry = match waiter.projection {
+            // A stored JSON media type may have to be verified against the value (`json_tag.rs`).
+            Projection::Header if rows::needs_value(row, &header)? => return Ok(read_individually),
+            Projection::Header => rows::entry(row, waiter.key.clone(), header, None)?,
+            Projection::Full if header.value_len > DATABASE_SMALL_VALUE_BYTES => {
+                return Ok(read_individually);
+            }
+            Projection::Full => {
+                let value = rows::value(row, ENTRY_VALUE, &header)?;
+                rows::entry(row, rows::key(row)?, header, Some(value))?
+            }
+        };
+        Ok(BatchedRead::Read(Some(entry)))
+    }
+}

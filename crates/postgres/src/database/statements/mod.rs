@@ -1,0 +1,122 @@
+//! All SQL statements that requests use.
+//!
+//! A connection that keeps its server session prepares its statements once. Behind a pooler in
+//! transaction mode, the next statement may reach a server process that has not prepared them. Each
+//! statement is then sent in full with its parameter types, which still takes only one round trip.
+//! The types are queried once. Table names are qualified with their schema in this mode, because
+//! another client such as `pg_dump` may have left a different `search_path` on the server process.
+
+pub(crate) mod qualifier;
+pub(crate) mod row_security;
+
+use std::{borrow::Cow, sync::Arc};
+
+use tokio_postgres::{Client, Error, Statement, types::Type};
+
+use self::{qualifier::SchemaQualifier, row_security::guarded};
+use super::limits::DATABASE_CACHED_PLAN_KEYS_MAX;
+
+#[derive(Clone)]
+pub(super) enum SqlQuery {
+    /// A prepared statement and its text.
+    Prepared(Statement, &'static str),
+    /// The text of a statement and the types of its parameters.
+    Unprepared(Cow<'static, str>, Vec<Type>),
+}
+
+/// Defines `Statements`, with one field for each name. The text comes from `sql/<name>.sql`.
+///
+/// For the name `read`, the field is `read: SqlQuery`. `prepare` fills it with the prepared
+/// statement and the text of `sql/read.sql`. `to_unprepared` keeps the statement's parameter types
+/// and passes the text through `unprepared_text`.
+macro_rules! statements {
+    ($($name:ident),+ $(,)?) => {
+        pub(super) struct Statements {
+            pub(super) schema: SchemaQualifier,
+/// Whether each unprepared `SELECT` is wrapped in a *guard*, which makes the query fail
+/// if row-level security applies (`row_security.rs`).
+            pub(super) has_guards: bool,
+            $(pub(super) $name: SqlQuery),+
+        }
+
+        impl Statements {
+            /// Prepares all statements in one round trip.
+            pub(super) async fn prepare(client: &Client) -> Result<Self, Error> {
+                // Box the futures, because together they overflow the stack in unoptimized builds.
+                let ($($name),+) = tokio::try_join!(
+                    $(Box::pin(client.prepare(include_str!(concat!("../sql/", stringify!($name), ".sql"))))),+
+                )?;
+                Ok(Self { schema: SchemaQualifier::default(), has_guards: false, $($name: SqlQuery::Prepared($name, include_str!(concat!("../sql/", stringify!($name), ".sql")))),+ })
+            }
+
+            /// Converts the statements into a form that is sent in full each time.
+            pub(super) fn to_unprepared(&self, schema: SchemaQualifier, has_guards: bool) -> Self {
+                Self { $($name: self.$name.to_unprepared(unprepared_text(include_str!(concat!("../sql/", stringify!($name), ".sql")), &schema, has_guards))),+, has_guards, schema }
+            }
+        }
+    };
+}
+
+statements! {
+    read, read_small, read_header, read_shared, page_ascending, page_descending, page_values,
+    page_values_at, page_values_in_shards, confirm,
+    headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock, upsert,
+    upsert_autocommit, upsert_idempotency,
+    feed_advance, feed_commits, feed_changes, feed_values, feed_insert, feed_trim, feed_age,
+    fence_lock, fence_read, fence_nodes, fence_heartbeat, fence_close, fence_open, fence_remove,
+    fence_leave,
+    first_expiry, mark_reclaimed, reclaim, expired_rows, write_tombstones, remove,
+    remove_idempotency, idempotency_cutoff, save_time, table_bytes, lacks_standby,
+    last_revision, advance_revision, record_incarnation, skip_revisions, has_field_ttls,
+}
+
+impl Statements {
+    /// Returns the statement that reads the values of keys if they still have the given revisions.
+    pub(super) const fn values_at_revisions(&self, is_distributed: bool) -> &SqlQuery {
+        if is_distributed { &self.page_values_in_shards } else { &self.page_values_at }
+    }
+
+    /// Queries the parameter types of all statements. This runs in one transaction, so it stays on
+    /// one server process and leaves no prepared statements behind.
+    pub(super) async fn describe(client: &Client, has_guards: bool) -> Result<Arc<Self>, Error> {
+        client.batch_execute("BEGIN").await?;
+        let prepared = Self::prepare(client).await?;
+        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, has_guards);
+
+        // Dropping the statements closes them before the transaction ends.
+        drop(prepared);
+        client.batch_execute("COMMIT").await?;
+        Ok(Arc::new(unprepared))
+    }
+}
+
+impl SqlQuery {
+    /// Returns the form of the statement to use for an array of `keys` keys. A large array needs a
+    /// new plan, because a plan that was cached for a tiny table compares each row with each key.
+    /// PostgreSQL plans an unprepared statement each time, so a large array gets that form.
+    pub(super) fn for_keys(&self, keys: usize) -> Cow<'_, Self> {
+        match self {
+            Self::Prepared(_, sql) if keys > DATABASE_CACHED_PLAN_KEYS_MAX => {
+                Cow::Owned(self.to_unprepared(Cow::Borrowed(*sql)))
+            }
+            _ => Cow::Borrowed(self),
+        }
+    }
+
+    fn to_unprepared(&self, sql: Cow<'static, str>) -> Self {
+        match self {
+            Self::Prepared(statement, _) => Self::Unprepared(sql, statement.params().to_vec()),
+            Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
+        }
+    }
+}
+
+/// Returns the text that is sent for a statement that is not prepared.
+fn unprepared_text(
+    sql: &'static str,
+    schema: &SchemaQualifier,
+    has_guards: bool,
+) -> Cow<'static, str> {
+    let qualified = schema.qualify(sql);
+    if has_guards { guarded(qualified, schema) } else { qualified }
+}

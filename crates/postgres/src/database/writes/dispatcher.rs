@@ -1,0 +1,157 @@
+//! The task behind `WriteQueue`. It receives the queued batches, lets `write_scheduler/mod.rs` form
+//! them into groups, and runs one task for each group.
+//!
+//! A caller that expects to write again right after its commit gets a *hold* on its group. Batches
+//! of such callers wait for all holds, so that they share a commit (`commit_holds.rs`).
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use kvstore_storage::metrics::CommitterMetrics;
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::{Id, JoinError, JoinSet},
+    time::{Instant, MissedTickBehavior, interval},
+};
+
+use super::{
+    group,
+    holds::{CommitHolds, HoldRelease, attach_hold},
+    queued_batch::QueuedBatch,
+    scheduler::{RunningGroup, WriteScheduler},
+};
+use crate::database::shared::PostgresState;
+
+/// The interval at which batches that their callers have withdrawn are removed from the queue.
+const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct WriteQueueWorker {
+    shared: Arc<PostgresState>,
+    jobs: mpsc::UnboundedReceiver<QueuedBatch>,
+    scheduler: WriteScheduler<QueuedBatch>,
+    /// One task for each group in flight.
+    group_tasks: JoinSet<FinishedGroup>,
+    groups_by_task: HashMap<Id, RunningGroup>,
+    holds: CommitHolds,
+    metrics: CommitterMetrics,
+}
+
+struct FinishedGroup {
+    commit_time: Duration,
+    hold: Option<HoldRelease>,
+}
+
+impl WriteQueueWorker {
+    pub(crate) fn new(
+        shared: Arc<PostgresState>,
+        jobs: mpsc::UnboundedReceiver<QueuedBatch>,
+        metrics: CommitterMetrics,
+    ) -> Self {
+        Self {
+            scheduler: WriteScheduler::new(shared.pool.capacity()),
+            shared,
+            jobs,
+            group_tasks: JoinSet::new(),
+            groups_by_task: HashMap::new(),
+            holds: CommitHolds::default(),
+            metrics,
+        }
+    }
+
+    /// Runs until `stopped` has closed and all batches have finished.
+    pub(crate) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+        let mut is_stopped = false;
+        let mut sweep_timer = interval(WITHDRAWN_SWEEP_INTERVAL);
+        sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        loop {
+            self.start_groups();
+            if is_stopped && self.is_drained() {
+                return;
+            }
+
+            tokio::select! {
+                Some(finished) = self.group_tasks.join_next_with_id() => self.finish_group(finished),
+                Some(()) = self.holds.next_end() => {}
+                // A closed and empty channel is always ready, which would make this loop spin.
+                received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
+                    if let Some(queued) = received {
+                        self.receive(queued);
+                    }
+                    while let Ok(queued) = self.jobs.try_recv() {
+                        self.receive(queued);
+                    }
+                }
+                // Remove withdrawn batches periodically. If the database stalls, they would
+                // otherwise stay queued and hold memory that no longer counts against any budget.
+                _ = sweep_timer.tick(), if !self.scheduler.is_empty() => self.scheduler.remove_withdrawn(),
+                _ = &mut stopped, if !is_stopped => {
+                    is_stopped = true;
+                    self.jobs.close();
+                }
+            }
+        }
+    }
+
+    fn start_groups(&mut self) {
+        self.holds.resume_postponed(|queued| self.scheduler.push(queued));
+
+        while let Some((running, group)) = self.scheduler.next_group() {
+            self.metrics.record_group(group.len());
+            let task_id = self.spawn_group(group);
+            self.groups_by_task.insert(task_id, running);
+        }
+    }
+
+    fn spawn_group(&mut self, group: Vec<QueuedBatch>) -> Id {
+        let hold = attach_hold(&group);
+        let group = group.into_iter().map(|queued| queued.write).collect();
+        let shared = Arc::clone(&self.shared);
+
+        let task = self.group_tasks.spawn(async move {
+            let started = Instant::now();
+            group::write(&shared, group).await;
+            FinishedGroup { commit_time: started.elapsed(), hold }
+        });
+        task.id()
+    }
+
+    /// Returns whether no batch is queued or in flight.
+    fn is_drained(&self) -> bool {
+        self.scheduler.is_empty()
+            && self.group_tasks.is_empty()
+            && !self.holds.has_postponed()
+            && self.jobs.is_empty()
+    }
+
+    /// Starts a finished group's hold, if it has one, and releases the group's keys.
+    fn finish_group(&mut self, finished: Result<(Id, FinishedGroup), JoinError>) {
+        let task_id = match finished {
+            Ok((task_id, group)) => {
+                if let Some(hold) = group.hold {
+                    self.holds.start(hold, group.commit_time);
+                }
+                task_id
+            }
+            // The task has dropped the result channels, so the callers receive an unknown outcome.
+            Err(error) => {
+                tracing::error!("a commit group task panicked");
+                error.id()
+            }
+        };
+
+        if let Some(group) = self.groups_by_task.remove(&task_id) {
+            self.scheduler.finish(&group);
+        }
+    }
+
+    fn receive(&mut self, queued: QueuedBatch) {
+        // Only the batches of callers that will write again wait for holds. The database can commit
+        // all other batches concurrently.
+        let expects_to_write_again = queued.write.batch.has_successor();
+        if expects_to_write_again {
+            self.holds.postpone(queued);
+        } else {
+            self.scheduler.push(queued);
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Writes a commit group optimistically by reading a snapshot, building a plan and committing it.
+//! The group is retried if another node changes a row that it depends on. If conflicts persist or
+//! the database rejects the group, its batches are written individually. Every batch receives
+//! exactly one result.
+//!
+//! A *round* makes several *attempts*, each with a new snapshot. For a group of several batches,
+//! the retries escalate as follows:
+//!
+//! 1. The whole group gets `DATABASE_ATTEMPTS_MAX` attempts without locks.
+//! 2. Each batch then gets as many attempts on its own, still without locks.
+//! 3. The batch then locks its rows before it reads them, until it has made
+//!    `DATABASE_SINGLE_BATCH_ATTEMPTS_MAX` attempts on its own.
+//!
+//! A successful attempt can *defer* a batch that changes nothing and depends both on keys that
+//! earlier batches changed and on other keys (`plan/mod.rs`). Deferred batches form the next round.
+//! The first batch has no earlier batches, so the rounds end.
+
+use std::sync::Arc;
+
+use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError, long_work};
+use kvstore_types::{Outcome, WriteBatch};
+use tokio::sync::oneshot;
+
+use super::{
+    plan::{BatchDecision, CommitPlan},
+    snapshot_request::LockMode,
+};
+use crate::{
+    boot_instant::BootInstant,
+    database::{
+        errors::query::AttemptFailure,
+        limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
+        pool::pooled_connection::roll_back,
+        shared::PostgresState,
+    },
+};
+
+pub(super) type BatchResult = Result<Outcome, StoreError>;
+
+/// A batch in a commit group, with the channel for its result.
+pub(super) struct GroupedBatch {
+    pub(crate) batch: Arc<WriteBatch>,
+    pub(crate) reply: oneshot::Sender<BatchResult>,
+    /// The batch must not be written after this time, because by then its caller and the other
+    /// nodes may assume that it can no longer take effect.
+    pub(crate) deadline: BootInstant,
+    /// The guard that keeps the cache consistent during the write, if there is a cache.
+    pub(crate) guard: Option<Box<dyn CacheWriteGuard>>,
+}
+
+impl GroupedBatch {
+    /// Returns whether the caller has stopped waiting or the deadline has passed.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.reply.is_closed() || self.deadline < BootInstant::now()
+    }
+
+    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation
+    /// (one run of the database server).
+    pub(super) fn is_guard_valid(&self, server: u64) -> bool {
+        self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
+    }
+
+    /// Returns whether the batch may still be written to this server incarnation.
+    fn is_writable(&self, server: u64) -> bool {
+        !self.is_abandoned() && self.is_guard_valid(server)
+    }
+
+    /// Sends the result to the caller. The cache guard is notified separately, because the caller
+    /// may have stopped waiting.
+    pub(super) fn complete(self, result: BatchResult) {
+        if let Some(guard) = self.guard {
+            guard.conclude(&result);
+        }
+        let _ = self.reply.send(result);
+    }
+}
+
+pub(crate) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
+    let mut remaining = group;
+    while !remaining.is_empty() {
+        remaining = write_round(shared, remaining).await;
+    }
+}
+
+/// Writes a group and returns the batches that were deferred to the next round. Each round
+/// completes at least the first batch.
+async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+    let is_single = group.len() == 1;
+    let attempts_max =
+        if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
+
+    match attempt_repeatedly(shared, &mut group, attempts_max).await {
+        RoundOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
+        RoundOutcome::NoBatchLeft => {}
+        RoundOutcome::Failed(error) => fail_all(group, &error),
+        RoundOutcome::GaveUp(error) if is_single => fail_all(group, &error),
+        RoundOutcome::GaveUp(_) => {
+            for pending in group {
+                Box::pin(write(shared, vec![pending])).await;
+            }
+        }
+    }
+    Vec::new()
+}
+
+enum RoundOutcome {
+    Committed(Vec<BatchDecision>),
+    /// Every batch was abandoned or lost its cache guard, and has received an error.
+    NoBatchLeft,
+    /// No batch may be tried again.
+    Failed(StoreError),
+    /// Nothing was applied, but the batches may succeed individually.
+    GaveUp(StoreError),
+}
+
+async fn attempt_repeatedly(
+    shared: &PostgresState,
+    group: &mut Vec<GroupedBatch>,
+    attempts_max: u32,
+) -> RoundOutcome {
+    let mut failed_attempts = 0;
+    loop {
+        *group = still_writable(shared, std::mem::take(group));
+        if group.is_empty() {
+            return RoundOutcome::NoBatchLeft;
+        }
+
+        let error = match attempt(shared, group, lock_mode(failed_attempts)).await {
+            Ok(decisions) => return RoundOutcome::Committed(decisions),
+            Err(AttemptFailure::Final(error)) => return RoundOutcome::Failed(error),
+            Err(AttemptFailure::Retryable(error)) => error,
+            // After a restart of a Citus worker, the first statement on each connection fails.
+            Err(AttemptFailure::BatchSpecific(error))
+                if failed_attempts == 0 && is_unavailable(&error) =>
+            {
+                error
+            }
+            Err(AttemptFailure::BatchSpecific(error)) => return RoundOutcome::GaveUp(error),
+        };
+
+        failed_attempts += 1;
+        if failed_attempts == attempts_max {
+            return RoundOutcome::GaveUp(error);
+        }
+    }
+}
+
+fn is_unavailable(error: &StoreError) -> bool {
+    error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable)
+}
+
+/// Returns the batches that may still be written, and fails the others as not applied. A write must
+/// not take effect long after its caller received an unknown outcome, because the caller may have
+/// read the key and moved on.
+fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+    let server = shared.server();
+    let (still_writable, unwritable): (Vec<_>, Vec<_>) =
+        group.into_iter().partition(|pending| pending.is_writable(server));
+    let (abandoned, with_invalid_guard): (Vec<_>, Vec<_>) =
+        unwritable.into_iter().partition(GroupedBatch::is_abandoned);
+
+    fail_all(abandoned, &too_late());
+    fail_all(
+        with_invalid_guard,
+        &RejectionReason::DatabaseUnavailable
+            .caused_by("the database was restarted or failed over before the write was performed"),
+    );
+
+    still_writable
+}
+
+fn too_late() -> StoreError {
+    RejectionReason::DatabaseBusy.into()
+}
+
+/// Chooses row locks for a batch that has conflicted several times. Without them, it could lose
+/// forever to a node with a shorter round-trip time.
+const fn lock_mode(failed_attempts: u32) -> LockMode {
+    if failed_attempts >= DATABASE_ATTEMPTS_MAX { LockMode::Rows } else { LockMode::Optimistic }
+}
+
+/// Makes one attempt to write a group. Returns the decision for each batch.
+async fn attempt(
+    shared: &PostgresState,
+    group: &[GroupedBatch],
+    lock_mode: LockMode,
+) -> Result<Vec<BatchDecision>, AttemptFailure> {
+    let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
+    let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
+
+    // Reading the snapshot took time and may have reached a new server. The next attempt drops the
+    // batches that may no longer be written.
+    if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
+        if pooled.in_transaction() {
+            roll_back(pooled).await;
+        }
+        return Err(AttemptFailure::Retryable(too_late()));
+    }
+
+    let item_count: usize = batches.iter().map(|batch| batch.items().len()).sum();
+    let is_long = item_count >= long_work::ITEMS_MIN;
+    let plan =
+        long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
+
+    if !plan.is_empty() {
+        // From here on, the cache must assume that the writes may take effect.
+        for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
+            guard.begin();
+        }
+        shared.commit(pooled, &plan, &snapshot).await?;
+    } else if pooled.in_transaction() {
+        roll_back(pooled).await;
+    }
+
+    if let Some(applied) = plan.highest_revision {
+        shared.record_applied(applied);
+    }
+    Ok(plan.outcomes)
+}
+
+/// Completes the batches that have an outcome, and returns the deferred ones.
+fn deliver_outcomes(group: Vec<GroupedBatch>, decisions: Vec<BatchDecision>) -> Vec<GroupedBatch> {
+    let mut deferred = Vec::new();
+    for (pending, decision) in group.into_iter().zip(decisions) {
+        match decision {
+            BatchDecision::Decided(outcome) => pending.complete(Ok(outcome)),
+            BatchDecision::Deferred => deferred.push(pending),
+        }
+    }
+    deferred
+}
+
+fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
+    for pending in group {
+        pending.complete(Err(error.clone()));
+    }
+}

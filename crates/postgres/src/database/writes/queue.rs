@@ -1,0 +1,174 @@
+//! The entry point for writes to PostgreSQL. It queues each batch for `write_worker.rs`, which
+//! commits the batches in groups, and waits for the result.
+//!
+//! Each queued batch has a *claim*, which is decided once. Either a group takes the batch, or its
+//! caller withdraws it. A withdrawn batch is therefore never applied.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use kvstore_storage::{
+    CacheWriteGuard, RejectionReason, StoreError,
+    limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX},
+    metrics::CommitterMetrics,
+};
+use kvstore_types::WriteBatch;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    claim::{WithdrawOnDrop, WriteClaim},
+    dispatcher::WriteQueueWorker,
+    group::{BatchResult, GroupedBatch},
+    queued_batch::QueuedBatch,
+};
+use crate::{
+    boot_instant::BootInstant,
+    database::{limits::DATABASE_CLOSE_MS_MAX, shared::PostgresState},
+};
+
+pub(crate) struct WriteQueue {
+    jobs: mpsc::UnboundedSender<QueuedBatch>,
+    /// One permit for each batch that may be queued.
+    permits: Arc<Semaphore>,
+    is_stopping: AtomicBool,
+    /// Makes the callers withdraw their queued batches.
+    rejecting: CancellationToken,
+    /// Dropping this sender tells the worker to exit once its batches have finished.
+    stop: Mutex<Option<oneshot::Sender<()>>>,
+    worker: tokio::sync::Mutex<Option<JoinHandle<()>>>,
+    write_max: Duration,
+    queue_wait: Duration,
+    metrics: CommitterMetrics,
+}
+
+impl WriteQueue {
+    pub(crate) fn start(shared: Arc<PostgresState>, write_max: Duration) -> Self {
+        let (jobs, received) = mpsc::unbounded_channel();
+        let (stop, stopped) = oneshot::channel();
+        let metrics = CommitterMetrics::default();
+        let queue_wait = shared.pool.time_limits.queue_wait;
+        let worker = WriteQueueWorker::new(shared, received, metrics.clone());
+
+        Self {
+            jobs,
+            permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
+            is_stopping: AtomicBool::new(false),
+            rejecting: CancellationToken::new(),
+            stop: Mutex::new(Some(stop)),
+            worker: tokio::sync::Mutex::new(Some(tokio::spawn(worker.run(stopped)))),
+            write_max,
+            queue_wait,
+            metrics,
+        }
+    }
+
+    /// Queues a batch and waits for its outcome.
+    pub(crate) async fn submit(
+        &self,
+        batch: Arc<WriteBatch>,
+        guard: Option<Box<dyn CacheWriteGuard>>,
+    ) -> BatchResult {
+        if self.is_stopping() {
+            return Err(RejectionReason::ShuttingDown.into());
+        }
+
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .map_err(|_| RejectionReason::WriteQueueFull)?;
+
+        let claim = Arc::new(WriteClaim::default());
+        let (reply, receiver) = oneshot::channel();
+        let pending = QueuedBatch {
+            write: GroupedBatch {
+                batch,
+                reply,
+                deadline: BootInstant::now().after(self.write_max),
+                guard,
+            },
+            claim: Arc::clone(&claim),
+            _permit: permit,
+        };
+
+        self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
+        self.metrics.adjust_queue_len(1.0);
+
+        let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
+        wait(receiver, &withdraw.claim, self.queue_wait, &self.rejecting).await
+    }
+
+    /// Rejects new batches, and those that are still queued.
+    pub(crate) fn reject_waiting(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.rejecting.cancel();
+    }
+
+    pub(crate) const fn write_max(&self) -> Duration {
+        self.write_max
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Rejects new batches and waits a limited time for those that are already queued.
+    pub(crate) async fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        drop(self.stop.lock().take());
+
+        let Some(worker) = self.worker.lock().await.take() else { return };
+        let abort = worker.abort_handle();
+        match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => tracing::error!("the write queue task panicked"),
+            // This node's graceful shutdown has already reported an unknown outcome to the callers,
+            // or is about to.
+            Err(_) => abort.abort(),
+        }
+    }
+}
+
+/// Waits for a batch's result. After `queue_wait` or at shutdown, the batch is withdrawn. If a
+/// group has already claimed the batch, it may still commit, so the wait continues.
+async fn wait(
+    mut receiver: oneshot::Receiver<BatchResult>,
+    claim: &WriteClaim,
+    queue_wait: Duration,
+    rejecting: &CancellationToken,
+) -> BatchResult {
+    let reason = tokio::select! {
+        biased;
+        result = &mut receiver => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
+        () = sleep(queue_wait) => RejectionReason::WriteQueueTimeout,
+        () = rejecting.cancelled() => RejectionReason::ShuttingDown,
+    };
+    let is_withdrawn = claim.withdraw();
+    if is_withdrawn {
+        return Err(reason.into());
+    }
+
+    match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
+        Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
+        Err(_) => Err(RejectionReason::DatabaseUnavailable
+            .outcome_unknown("the database did not respond in time")),
+    }
+}
+
+/// Returns the error for a batch whose result channel was dropped.
+fn channel_closed_error(claim: &WriteClaim) -> StoreError {
+    if claim.is_taken() {
+        RejectionReason::StoreFailed.outcome_unknown("the write task exited unexpectedly")
+    } else {
+        RejectionReason::ShuttingDown.into()
+    }
+}
