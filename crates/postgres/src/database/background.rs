@@ -8,7 +8,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::shared::PostgresState;
+use super::pool::ConnectionPool;
 
 /// Work that is repeated at an interval.
 pub(super) trait PeriodicJob: Send + 'static {
@@ -27,11 +27,11 @@ impl BackgroundTask {
     }
 
     pub(super) fn repeat<Job: PeriodicJob>(
-        shared: &Arc<PostgresState>,
+        pool: &Arc<ConnectionPool>,
         every: Duration,
         mut job: Job,
     ) -> Self {
-        let shared = Arc::clone(shared);
+        let pool = Arc::clone(pool);
         Self::spawn(async move {
             let mut ticks = interval(every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -42,7 +42,7 @@ impl BackgroundTask {
 
                 // A failure during an outage is not recorded, because the outage is already
                 // reported with its cause.
-                if result.is_ok() || shared.pool.availability().state() == StoreState::Ready {
+                if result.is_ok() || pool.availability().state() == StoreState::Ready {
                     job_health::record(Job::NAME, &result);
                 }
             }

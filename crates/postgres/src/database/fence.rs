@@ -12,6 +12,8 @@
 //! opens the fence reads the node rows after it has acquired that lock. If a node joins
 //! concurrently, either the operation sees the node's row or the node sees the open fence.
 
+use std::sync::Arc;
+
 use kvstore_storage::{
     Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, RejectionReason, StoreError,
 };
@@ -20,12 +22,13 @@ use tokio_postgres::Row;
 use super::{
     errors::query::QueryError,
     pool::{
+        ConnectionPool,
         connection::{DatabaseConnection, with_response_timeout},
         pooling_mode::TransactionKind,
         retried,
     },
     rows::{self, bigint},
-    shared::PostgresState,
+    store_clock::PostgresStoreClock,
 };
 
 /// The columns of `fence_read.sql`.
@@ -46,15 +49,32 @@ const NODE_HEARTBEATS: usize = 1;
 const NODE_AGREED_EPOCH: usize = 2;
 const NODE_AGREED_INSTANCE: usize = 3;
 
-impl PostgresState {
-    pub(super) async fn fence(
+/// Runs operations on the tables `kv_fence` and `kv_fence_nodes`.
+pub(super) struct FenceTables {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+}
+
+impl FenceTables {
+    pub(super) fn new(pool: &Arc<ConnectionPool>, clock: &Arc<PostgresStoreClock>) -> Self {
+        Self { pool: Arc::clone(pool), clock: Arc::clone(clock) }
+    }
+
+    pub(super) async fn run(
+        &self,
+        node: NodeId,
+        operation: &FenceOperation,
+    ) -> Result<Fence, StoreError> {
+        self.pool.retry_lock_timeouts(|| self.run_once(node, operation)).await
+    }
+
+    async fn run_once(
         &self,
         node: NodeId,
         operation: &FenceOperation,
     ) -> Result<Fence, StoreError> {
         if *operation == FenceOperation::Read {
-            let row =
-                retried!(self, pooled => pooled.query_one(&pooled.statements.fence_read, &[]))?;
+            let row = retried!(self.pool, pooled => pooled.query_one(&pooled.statements.fence_read, &[]))?;
             return self.parse_fence(&row, &[]);
         }
 
@@ -80,7 +100,7 @@ impl PostgresState {
 
     fn parse_fence(&self, fence: &Row, nodes: &[Row]) -> Result<Fence, StoreError> {
         let server = rows::number(fence, SERVER)?;
-        self.record_server(server);
+        self.pool.record_server(server);
 
         let store_id = rows::number(fence, STORE_ID)?;
         let database_oid = rows::number(fence, DATABASE_OID)?;
@@ -90,7 +110,7 @@ impl PostgresState {
             epoch: rows::number(fence, EPOCH)?,
             open: rows::column(fence, IS_OPEN)?,
             instance: rows::column(fence, INSTANCE)?,
-            now: self.time.read(fence, CLOCK)?.at,
+            now: self.clock.read(fence, CLOCK)?.at,
             nodes: nodes.iter().map(parse_node).collect::<Result<_, _>>()?,
         })
     }

@@ -116,7 +116,6 @@ pub(crate) mod reads;
 mod revisions;
 mod rows;
 mod schema;
-mod shared;
 mod statements;
 mod store;
 mod store_clock;

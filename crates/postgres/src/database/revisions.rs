@@ -15,23 +15,95 @@
 //! were lost.
 //!
 //! A *source* of revisions is one sequence on one server incarnation. If a write has allocated its
-//! revisions from a source that this node has not verified, it calls `advance_revisions` and starts
+//! revisions from a source that this node has not verified, it calls `RevisionSequence::advance` and starts
 //! over.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use kvstore_storage::{StoreError, metrics};
 use kvstore_types::Revision;
+use parking_lot::Mutex;
 use tokio_postgres::{Error, Row};
 
 use super::{
     errors::query::QueryError,
     pool::{
+        ConnectionPool,
         connection::{DatabaseConnection, with_response_timeout},
         pooling_mode::TransactionKind,
+        retried,
     },
-    rows::{self, bigint},
-    shared::{PostgresState, RevisionSource},
+    rows::{self, CLOCK_SEQUENCE, CLOCK_SERVER, bigint},
 };
 
-impl PostgresState {
+/// Identifies where revisions are allocated. It consists of the server incarnation (one run of the
+/// database server) and the OID of the sequence. The OID changes when a dump is restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct RevisionSource {
+    server: u64,
+    sequence: u64,
+}
+
+impl RevisionSource {
+    /// Reads the source from a row returned by `allocate_revisions.sql` or `clock.sql`.
+    pub(super) fn from_row(row: &Row) -> Result<Self, StoreError> {
+        Ok(Self {
+            server: rows::number(row, CLOCK_SERVER)?,
+            sequence: rows::number(row, CLOCK_SEQUENCE)?,
+        })
+    }
+}
+
+/// What this node knows about the database's revision sequence.
+pub(super) struct RevisionSequence {
+    pool: Arc<ConnectionPool>,
+    /// The highest revision that this node has written.
+    applied: AtomicU64,
+    /// The last revision that any node had allocated when this node last checked.
+    last_allocated: AtomicU64,
+    /// The sources that have been verified never to reissue a revision.
+    sources: Mutex<Vec<RevisionSource>>,
+}
+
+impl RevisionSequence {
+    pub(super) fn new(pool: &Arc<ConnectionPool>) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            applied: AtomicU64::new(0),
+            last_allocated: AtomicU64::new(0),
+            sources: Mutex::default(),
+        }
+    }
+
+    /// Returns the highest revision that this node has written.
+    pub(super) fn applied(&self) -> Revision {
+        Revision(self.applied.load(Ordering::Acquire))
+    }
+
+    pub(super) fn record_applied(&self, revision: Revision) {
+        self.applied.fetch_max(revision.0, Ordering::AcqRel);
+    }
+
+    /// Returns the result of the last call of `sample_last_allocated`.
+    pub(super) fn last_allocated(&self) -> Revision {
+        Revision(self.last_allocated.load(Ordering::Acquire))
+    }
+
+    /// Reads the last revision that any node has allocated.
+    #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53")]
+    pub(super) async fn sample_last_allocated(&self) -> Result<u64, StoreError> {
+        let row =
+            retried!(self.pool, pooled => pooled.query_one(&pooled.statements.last_revision, &[]))?;
+        let revision = rows::number(&row, 0)?;
+
+        self.last_allocated.store(revision, Ordering::Release);
+        metrics::publish(vec![("applied_revision", revision as f64)]);
+        Ok(revision)
+    }
+
     /// Returns whether this node has verified that revisions from `source` have not been issued
     /// before.
     pub(super) fn is_verified_source(&self, source: RevisionSource) -> bool {
@@ -40,7 +112,7 @@ impl PostgresState {
 
     /// Advances the sequence beyond `highest` and beyond any revisions that may have been lost,
     /// unless it is already there.
-    pub(super) async fn advance_revisions(&self, highest: Revision) -> Result<(), QueryError> {
+    pub(super) async fn advance(&self, highest: Revision) -> Result<(), QueryError> {
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
         let result = with_response_timeout(skip_revisions(&pooled, highest)).await;

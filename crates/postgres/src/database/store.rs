@@ -1,7 +1,7 @@
 //! Defines `PostgresStore`, the implementation of `Store` for PostgreSQL.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,7 +15,6 @@ use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
-use tokio::sync::Semaphore;
 
 use super::{
     background::BackgroundTask,
@@ -23,18 +22,24 @@ use super::{
     diagnostics::{
         citus_workers::WorkerMonitor,
         startup::{FirstContact, connect_and_check},
-        statistics::StatisticsSampler,
+        statistics::DatabaseStatistics,
     },
-    expiry::sweeper::Sweeper,
+    expiry::{confirmation::ExpiryConfirmer, sweeper::Sweeper},
     feed::{ChangeFeed, FeedTrimmer},
-    field_ttls::FieldTtlMonitor,
+    fence::FenceTables,
+    field_ttls::{FieldTtlMonitor, check_field_ttls},
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::{ConnectionPool, availability::NO_STANDBY},
-    reads::{several_keys::ReadSource, single_key, snapshot::PostgresSnapshot},
-    shared::PostgresState,
+    reads::{
+        range::RangeReader,
+        several_keys::{MultiKeyReader, ReadSource},
+        single_key::KeyReader,
+        snapshot::Snapshots,
+    },
+    revisions::RevisionSequence,
     statements::row_security::HIDDEN_ROWS,
     store_clock::{PostgresStoreClock, TimeSource},
-    writes::queue::WriteQueue,
+    writes::{group::GroupWriter, queue::WriteQueue, restore::Restorer},
 };
 use crate::boot_instant::BootInstant;
 
@@ -43,12 +48,22 @@ const READ_ONLY: &str = "the database is read-only (default_transaction_read_onl
     providers often enforce when the disk is nearly full; free up disk space there, or turn the \
     setting off";
 
+/// Passes each operation to the part that implements it. The parts keep their own state.
 pub(crate) struct PostgresStore {
-    shared: Arc<PostgresState>,
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    revisions: Arc<RevisionSequence>,
+    statistics: Arc<DatabaseStatistics>,
+    fence: FenceTables,
+
+    key_reader: Arc<KeyReader>,
+    multi_key_reader: Arc<MultiKeyReader>,
+    range_reader: Arc<RangeReader>,
+    snapshots: Snapshots,
+
+    restorer: Arc<Restorer>,
     queue: WriteQueue,
     feed: ChangeFeed,
-    /// Snapshots may hold half of the connections.
-    snapshots: Arc<Semaphore>,
     maintenance: Vec<BackgroundTask>,
 }
 
@@ -59,23 +74,71 @@ impl PostgresStore {
         config: PostgresConfig,
         source: TimeSource,
     ) -> Result<Arc<dyn BackingStore>, OpenError> {
-        let time = Arc::new(PostgresStoreClock::new(source));
+        let clock = Arc::new(PostgresStoreClock::new(source));
         let pool =
-            ConnectionPool::new(config.clone(), Arc::clone(&time)).map_err(OpenError::Database)?;
+            ConnectionPool::new(config.clone(), Arc::clone(&clock)).map_err(OpenError::Database)?;
+        let pool = Arc::new(pool);
         let first_contact = connect_and_check(&pool, &config).await?;
 
-        let shared = Arc::new(PostgresState::new(pool, time, &config));
+        let revisions = Arc::new(RevisionSequence::new(&pool));
         if first_contact == FirstContact::Connected {
-            check_sequence_and_clock(&shared).await;
+            check_sequence_and_clock(&pool, &clock, &revisions).await;
         }
 
-        let queue = WriteQueue::start(Arc::clone(&shared), config.write_max);
-        let feed = ChangeFeed::start(&shared);
-        let maintenance = start_maintenance(&shared, &feed, &config);
+        let mut store = Self::start(pool, clock, revisions, &config);
+        store.maintenance = store.start_maintenance(&config);
+        Ok(Arc::new(store))
+    }
 
-        let snapshots_max = (shared.pool.capacity() / 2).max(1);
-        let snapshots = Arc::new(Semaphore::new(snapshots_max));
-        Ok(Arc::new(Self { shared, queue, feed, snapshots, maintenance }))
+    /// Creates the parts that serve requests, and starts their tasks.
+    fn start(
+        pool: Arc<ConnectionPool>,
+        clock: Arc<PostgresStoreClock>,
+        revisions: Arc<RevisionSequence>,
+        config: &PostgresConfig,
+    ) -> Self {
+        let budget = &config.budget;
+        let confirmer = Arc::new(ExpiryConfirmer::new(&pool, &clock));
+        let key_reader = Arc::new(KeyReader::new(&pool, &clock, &confirmer, budget));
+        let multi_key_reader = Arc::new(MultiKeyReader::new(&pool, &clock, &confirmer, budget));
+        let range_reader =
+            Arc::new(RangeReader::new(&pool, &clock, &confirmer, budget, &revisions, &key_reader));
+
+        let writer = GroupWriter::new(&pool, &clock, &revisions, config);
+        Self {
+            queue: WriteQueue::start(writer, &pool, config.write_max),
+            feed: ChangeFeed::start(&pool, budget),
+            restorer: Arc::new(Restorer::new(&pool, &clock, &revisions, config.arrival_max)),
+            snapshots: Snapshots::new(&pool, &multi_key_reader, &range_reader),
+            statistics: Arc::new(DatabaseStatistics::new(&pool, &revisions)),
+            fence: FenceTables::new(&pool, &clock),
+            maintenance: Vec::new(),
+            key_reader,
+            multi_key_reader,
+            range_reader,
+            pool,
+            clock,
+            revisions,
+        }
+    }
+
+    /// Starts the periodic jobs, unless the configuration disables them.
+    fn start_maintenance(&self, config: &PostgresConfig) -> Vec<BackgroundTask> {
+        let Some(every) = config.reclaim_every else { return Vec::new() };
+
+        let pool = &self.pool;
+        let sweeper = Sweeper::new(pool, &self.clock, config.idempotency_bytes);
+        let trimmer = FeedTrimmer::new(pool, &self.feed, config.changes_kept);
+        let statistics = Arc::clone(&self.statistics);
+        let monitor = WorkerMonitor(Arc::clone(pool));
+
+        vec![
+            BackgroundTask::repeat(pool, every, sweeper),
+            BackgroundTask::repeat(pool, every, trimmer),
+            BackgroundTask::repeat(pool, every, FieldTtlMonitor(Arc::clone(pool))),
+            BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, statistics),
+            BackgroundTask::repeat(pool, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
+        ]
     }
 
     async fn restore_in_task(
@@ -87,13 +150,13 @@ impl PostgresStore {
             return Err(RejectionReason::ShuttingDown.into());
         }
 
-        let shared = Arc::clone(&self.shared);
+        let restorer = Arc::clone(&self.restorer);
         let until = BootInstant::now().after(self.queue.write_max());
 
         // Use a separate task, so that a canceled caller cannot interrupt a commit.
         let restoring = tokio::spawn(async move {
             let is_long = batch.weight() >= long_work::BYTES_MIN;
-            let restore = Box::pin(shared.restore(&batch, until, guard.as_deref()));
+            let restore = Box::pin(restorer.restore(&batch, until, guard.as_deref()));
             let restored = long_work::run(|| is_long, restore).await;
             if let Some(guard) = guard {
                 guard.conclude(&restored);
@@ -105,45 +168,27 @@ impl PostgresStore {
     }
 }
 
-async fn check_sequence_and_clock(shared: &PostgresState) {
+async fn check_sequence_and_clock(
+    pool: &ConnectionPool,
+    clock: &PostgresStoreClock,
+    revisions: &RevisionSequence,
+) {
     // Check the sequence before any write has used it, so that the revisions of a new database
     // start at 1. Once it has been used, this check cannot rule out a rollback and skips ahead
     // (`revisions.rs`). If the check fails here, the first write repeats it.
-    if shared.advance_revisions(Revision(0)).await.is_err() {
+    if revisions.advance(Revision(0)).await.is_err() {
         tracing::debug!("the database does not accept writes yet");
     }
 
-    if let Err(error) = shared.read_clock().await {
+    if let Err(error) = clock.query(pool).await {
         tracing::debug!(%error, "failed to read the database's clock");
     }
-}
-
-/// Starts the periodic jobs, unless the configuration disables them.
-fn start_maintenance(
-    shared: &Arc<PostgresState>,
-    feed: &ChangeFeed,
-    config: &PostgresConfig,
-) -> Vec<BackgroundTask> {
-    let Some(every) = config.reclaim_every else { return Vec::new() };
-
-    let sweeper = Sweeper::new(shared, config.idempotency_bytes);
-    let trimmer = FeedTrimmer::new(shared, feed, config.changes_kept);
-    let sampler = StatisticsSampler(Arc::clone(shared));
-    let monitor = WorkerMonitor(Arc::clone(shared));
-
-    vec![
-        BackgroundTask::repeat(shared, every, sweeper),
-        BackgroundTask::repeat(shared, every, trimmer),
-        BackgroundTask::repeat(shared, every, FieldTtlMonitor(Arc::clone(shared))),
-        BackgroundTask::repeat(shared, every * STATISTICS_INTERVAL_SWEEPS, sampler),
-        BackgroundTask::repeat(shared, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
-    ]
 }
 
 #[async_trait]
 impl BackingStore for PostgresStore {
     async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError> {
-        self.shared.retry_lock_timeouts(|| self.shared.fence(node, operation)).await
+        self.fence.run(node, operation).await
     }
 
     async fn write_guarded(
@@ -171,7 +216,7 @@ impl Store for PostgresStore {
         projection: Projection,
         _: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        single_key::read(&self.shared, key, projection).await
+        self.key_reader.read(key, projection).await
     }
 
     async fn read_many(
@@ -179,7 +224,7 @@ impl Store for PostgresStore {
         keys: &[Key],
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys, keys.len(), ReadSource::Pool).await
+        self.multi_key_reader.read(keys, keys.len(), ReadSource::Pool).await
     }
 
     async fn read_values_and_headers(
@@ -188,7 +233,7 @@ impl Store for PostgresStore {
         value_count: usize,
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys, value_count, ReadSource::Pool).await
+        self.multi_key_reader.read(keys, value_count, ReadSource::Pool).await
     }
 
     async fn read_range(
@@ -196,11 +241,11 @@ impl Store for PostgresStore {
         scan: &RangeQuery,
         _: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError> {
-        self.shared.read_range(scan).await
+        self.range_reader.read(scan).await
     }
 
     async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        PostgresSnapshot::begin(&self.shared, &self.snapshots).await
+        self.snapshots.begin().await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
@@ -212,7 +257,7 @@ impl Store for PostgresStore {
     }
 
     fn time(&self) -> Option<Timestamp> {
-        self.shared.time.estimate()
+        self.clock.estimate()
     }
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
@@ -220,7 +265,7 @@ impl Store for PostgresStore {
     }
 
     fn check_field_ttls(&self) -> Result<(), StoreError> {
-        self.shared.check_field_ttls()
+        check_field_ttls(&self.pool)
     }
 
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
@@ -236,17 +281,17 @@ impl Store for PostgresStore {
     }
 
     fn applied_revision(&self) -> Revision {
-        self.shared.applied()
+        self.revisions.applied()
     }
 
     async fn latest_revision(&self) -> Result<Revision, StoreError> {
-        self.shared.sample_last_revision().await.map(Revision)
+        self.revisions.sample_last_allocated().await.map(Revision)
     }
 
     fn capabilities(&self) -> StoreCapabilities {
         StoreCapabilities {
             store_wide_order: false,
-            common_snapshot: !self.shared.pool.is_distributed(),
+            common_snapshot: !self.pool.features().is_distributed(),
         }
     }
 
@@ -254,10 +299,10 @@ impl Store for PostgresStore {
         let state = if self.queue.is_stopping() {
             StoreState::Stopping
         } else {
-            self.shared.pool.availability().state()
+            self.pool.availability().state()
         };
 
-        let problem = if self.shared.pool.availability().hides_rows() {
+        let problem = if self.pool.availability().hides_rows() {
             Some(HIDDEN_ROWS.to_owned())
         } else {
             match state {
@@ -269,14 +314,14 @@ impl Store for PostgresStore {
 
         // Report the writes of other nodes too. This is the last revision that any node had
         // allocated when this node last checked.
-        let last_allocated = Revision(self.shared.last_allocated.load(Ordering::Acquire));
+        let last_allocated = self.revisions.last_allocated();
         StoreStatus {
             backend: "postgres",
             state,
             applied: self.applied_revision().max(last_allocated),
             disk_free_bytes: None,
-            disk_used_bytes: *self.shared.table_bytes.lock(),
-            clock_ahead_micros: self.shared.time.ahead_micros(),
+            disk_used_bytes: self.statistics.table_bytes(),
+            clock_ahead_micros: self.clock.ahead_micros(),
             damage: None,
             cache: None,
             cluster: None,
@@ -286,11 +331,11 @@ impl Store for PostgresStore {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         let start = Instant::now();
-        self.shared.read_clock().await?;
+        self.clock.query(&self.pool).await?;
         let latency = start.elapsed();
 
-        self.shared.sample_last_revision().await?;
-        self.shared.check_standby().await?;
+        self.revisions.sample_last_allocated().await?;
+        self.statistics.check_standby().await?;
         Ok(latency)
     }
 

@@ -21,8 +21,14 @@ use kvstore_types::Timestamp;
 use parking_lot::Mutex;
 use tokio_postgres::Row;
 
-use super::rows;
+use super::{
+    pool::{ConnectionPool, retried},
+    rows::{self, CLOCK_MICROS},
+};
 use crate::boot_instant::BootInstant;
+
+/// The column of `clock.sql` that tells whether the database accepts writes.
+const CLOCK_IS_WRITABLE: usize = 4;
 
 #[derive(Clone)]
 pub(crate) enum TimeSource {
@@ -44,23 +50,13 @@ pub(super) struct ClockReading {
 pub(super) struct PostgresStoreClock {
     source: TimeSource,
     saved: AtomicI64,
-    /// The latest time that a reader is waiting to have saved.
-    pub(super) requested: AtomicI64,
-    /// Held while a statement raises the saved time.
-    pub(super) saving: tokio::sync::Mutex<()>,
     /// The estimate of the database's clock at one instant, in microseconds.
     estimate: Mutex<Option<(BootInstant, i64)>>,
 }
 
 impl PostgresStoreClock {
     pub(super) fn new(source: TimeSource) -> Self {
-        Self {
-            source,
-            saved: AtomicI64::new(0),
-            requested: AtomicI64::new(0),
-            saving: tokio::sync::Mutex::default(),
-            estimate: Mutex::default(),
-        }
+        Self { source, saved: AtomicI64::new(0), estimate: Mutex::default() }
     }
 
     /// Returns the store clock for a statement, given the reading of the database's clock that it
@@ -100,10 +96,21 @@ impl PostgresStoreClock {
         self.estimate().map_or(0, |now| now.as_micros().saturating_sub(system_time.as_micros()))
     }
 
+    /// Runs `clock.sql` and returns its row. Also updates the estimate of the database's clock, and
+    /// records whether the database accepts writes.
+    pub(super) async fn query(&self, pool: &ConnectionPool) -> Result<Row, StoreError> {
+        let sent_at = BootInstant::now();
+        let row = retried!(pool, pooled => pooled.query_one(&pooled.statements.clock, &[]))?;
+
+        self.observe_clock(rows::column(&row, CLOCK_MICROS)?, sent_at);
+        pool.record_writable(rows::column(&row, CLOCK_IS_WRITABLE)?);
+        Ok(row)
+    }
+
     /// Corrects the estimate with a reading from a query that was sent at `sent_at`. The database's
     /// clock must now be between `reading` and `reading` plus the query's duration. The estimate
     /// changes only if it is outside that range, so a slow query does not disturb a good estimate.
-    pub(super) fn observe_clock(&self, reading: i64, sent_at: BootInstant) {
+    fn observe_clock(&self, reading: i64, sent_at: BootInstant) {
         let now = BootInstant::now();
         let mut estimate = self.estimate.lock();
 

@@ -1,6 +1,6 @@
 //! Opens connections to the database, and cancels their statements.
 
-pub(crate) mod cancel;
-pub(crate) mod connection_string;
-pub(crate) mod target;
-pub(crate) mod tls;
+pub(super) mod cancel;
+pub(super) mod connection_string;
+pub(super) mod target;
+mod tls;

@@ -15,11 +15,12 @@ use tokio_postgres::{
     error::SqlState,
 };
 
-use super::tls::{
-    PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector, describe_tls_failure,
-};
+use super::tls::{PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector};
 use crate::database::{
-    errors::connect::ConnectError,
+    errors::{
+        classify::{describe_error, describe_tls_failure},
+        connect::ConnectError,
+    },
     limits::{DATABASE_CONNECT_MS_MAX, DATABASE_HOST_MS_MAX},
 };
 
@@ -45,7 +46,7 @@ pub(crate) struct ConnectTarget {
     pub(crate) config: Config,
     /// Either one port for all hosts, or one port per host.
     ports: Vec<u16>,
-    pub(crate) tls: PostgresTlsConnector,
+    pub(super) tls: PostgresTlsConnector,
     mode: SslMode,
     preference: Arc<Mutex<HostPreference>>,
 }
@@ -363,7 +364,7 @@ fn should_try_tls_fallback(error: &Error) -> bool {
 fn warn_unencrypted(error: &Error) {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
-        let reason = crate::database::errors::classify::describe_error(error);
+        let reason = describe_error(error);
         tracing::warn!(
             reason,
             "connections to the database are not encrypted, although it supports TLS; fix the \

@@ -1,6 +1,6 @@
 //! TLS for database connections. It implements the certificate checks of each libpq `sslmode`.
 
-use std::{error::Error as _, path::Path, str::FromStr, sync::Arc};
+use std::{path::Path, str::FromStr, sync::Arc};
 
 use kvstore_tls as tls;
 use rustls::{
@@ -52,7 +52,7 @@ impl FromStr for SslMode {
 impl SslMode {
     /// Returns the TLS negotiation for the first connection attempt, and the fallback if the server
     /// rejects it. Certificate verification is configured separately.
-    pub(crate) const fn attempts(self) -> (DriverSslMode, Option<DriverSslMode>) {
+    pub(super) const fn attempts(self) -> (DriverSslMode, Option<DriverSslMode>) {
         match self {
             Self::Disable => (DriverSslMode::Disable, None),
             Self::Allow => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
@@ -111,26 +111,4 @@ fn ca_verifier(
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     verifier.map_err(|error| format!("cannot use the certificates in sslrootcert: {error}"))
-}
-
-/// Explains the error in one sentence if the connection failed because of TLS. Such failures are
-/// permanent.
-pub(crate) fn describe_tls_failure(error: &tokio_postgres::Error) -> Option<String> {
-    let cause = error.source()?;
-    if let Some(tls_error) = tls::tls_error(cause) {
-        return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
-    }
-
-    // `tokio_postgres` has no error kinds for these cases, so match on the messages.
-    match cause.to_string().as_str() {
-        "server does not support TLS" => Some(
-            "the database does not support TLS, but sslmode requires it; enable TLS on the server \
-             (ssl = on), or set sslmode=prefer"
-                .into(),
-        ),
-        "no hostname provided for TLS handshake" => {
-            Some("sslmode requires TLS, but no host name is specified for the database".into())
-        }
-        _ => None,
-    }
 }

@@ -9,8 +9,7 @@ use tokio_postgres::{Client, Error, Row, types::Type};
 use crate::database::{
     background::PeriodicJob,
     limits::{WORKER_CHECK_MS_MAX, WORKER_CONNECT_MS_MAX},
-    pool::{availability::report_fsync_off, retried},
-    shared::PostgresState,
+    pool::{ConnectionPool, availability::report_fsync_off, retried},
 };
 
 /// The query that each worker runs.
@@ -100,18 +99,18 @@ pub(super) async fn examine_workers(client: &Client) -> Result<Vec<CitusWorker>,
 
 /// Makes health `degraded` while a worker has a problem. The node stays ready, because it can serve
 /// the other workers' keys.
-pub(crate) struct WorkerMonitor(pub(crate) Arc<PostgresState>);
+pub(crate) struct WorkerMonitor(pub(crate) Arc<ConnectionPool>);
 
 impl PeriodicJob for WorkerMonitor {
     const NAME: &str = "use all Citus workers";
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
-        let Self(shared) = self;
-        if !shared.pool.is_distributed() {
+        let Self(pool) = self;
+        if !pool.features().is_distributed() {
             return Ok(());
         }
 
-        let workers = retried!(shared, pooled => examine_workers(&pooled.client))?;
+        let workers = retried!(pool, pooled => examine_workers(&pooled.client))?;
         for worker in &workers {
             if worker.facts.as_ref().is_ok_and(|facts| facts.fsync == "off") {
                 report_fsync_off(&format!("the Citus worker {}", worker.address));

@@ -1,6 +1,6 @@
 //! Examines the database at startup, for health responses and for `kvstore doctor`.
 
-pub(crate) mod citus_workers;
-pub(crate) mod examine;
-pub(crate) mod startup;
-pub(crate) mod statistics;
+pub(super) mod citus_workers;
+pub(super) mod examine;
+pub(super) mod startup;
+pub(super) mod statistics;

@@ -10,9 +10,8 @@ use tokio_postgres::{Error, error::SqlState};
 use super::examine::{examine, grant_statements};
 use crate::database::{
     config::PostgresConfig,
-    connect::tls::describe_tls_failure,
     errors::{
-        classify::describe_error,
+        classify::{describe_error, describe_tls_failure},
         connect::{ConnectError, SchemaError, open_error},
     },
     pool::{ConnectionPool, pooled_connection::PooledConnection},

@@ -9,15 +9,13 @@
 
 use std::error::Error as _;
 
+use kvstore_tls as tls;
 use tokio_postgres::{
     Error,
     error::{Severity, SqlState},
 };
 
-use crate::database::{
-    connect::tls::describe_tls_failure,
-    statements::row_security::{HIDDEN_ROWS, is_row_security_error},
-};
+use crate::database::statements::row_security::{HIDDEN_ROWS, is_row_security_error};
 
 /// The SQLSTATE class for lost or failed connections.
 const CONNECTION_EXCEPTION_CLASS: &str = "08";
@@ -50,6 +48,28 @@ pub(crate) fn describe_error(error: &Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
+    }
+}
+
+/// Explains the error in one sentence if the connection failed because of TLS. Such failures are
+/// permanent.
+pub(crate) fn describe_tls_failure(error: &Error) -> Option<String> {
+    let cause = error.source()?;
+    if let Some(tls_error) = tls::tls_error(cause) {
+        return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
+    }
+
+    // `tokio_postgres` has no error kinds for these cases, so match on the messages.
+    match cause.to_string().as_str() {
+        "server does not support TLS" => Some(
+            "the database does not support TLS, but sslmode requires it; enable TLS on the server \
+             (ssl = on), or set sslmode=prefer"
+                .into(),
+        ),
+        "no hostname provided for TLS handshake" => {
+            Some("sslmode requires TLS, but no host name is specified for the database".into())
+        }
+        _ => None,
     }
 }
 

@@ -7,10 +7,10 @@ use deadpool::managed::{PoolError, TimeoutType};
 use kvstore_storage::{OpenError, RejectionReason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
-use super::classify::{describe_error, is_conflict, is_operator_intervention};
-use crate::database::{
-    connect::tls::describe_tls_failure, statements::row_security::HIDDEN_ROWS_ADVICE,
+use super::classify::{
+    describe_error, describe_tls_failure, is_conflict, is_operator_intervention,
 };
+use crate::database::statements::row_security::HIDDEN_ROWS_ADVICE;
 
 /// The schema does not match this version of kvstore, or could not be migrated.
 #[derive(Debug, Clone, thiserror::Error)]

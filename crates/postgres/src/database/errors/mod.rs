@@ -1,5 +1,5 @@
 //! The errors of the database, and what they mean for a caller.
 
-pub(crate) mod classify;
-pub(crate) mod connect;
-pub(crate) mod query;
+pub(super) mod classify;
+pub(super) mod connect;
+pub(super) mod query;

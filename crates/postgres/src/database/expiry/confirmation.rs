@@ -10,18 +10,24 @@
 
 use std::{
     collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{RejectionClass, StoreError};
 use kvstore_types::{Header, Key, Revision, Timestamp};
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use crate::database::{
-    errors::query::{QueryError, is_database_read_only},
-    limits::{CONFIRMATIONS_MAX, DATABASE_LOCK_MS_MAX},
+    errors::query::{QueryError, is_database_read_only, response_timeout_error},
+    limits::{CONFIRMATIONS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_RESPONSE_MS_MAX},
     pool::{
+        ConnectionPool,
         connection::with_response_timeout,
         pooled_connection::{PooledConnection, roll_back},
         pooling_mode::TransactionKind,
@@ -29,7 +35,7 @@ use crate::database::{
     },
     rows::{self, bigint},
     schema::distribute::by_shard,
-    shared::PostgresState,
+    store_clock::PostgresStoreClock,
 };
 
 /// The keys that a read found recently expired, with the revisions that they had.
@@ -62,7 +68,25 @@ pub(crate) enum Confirmation {
     },
 }
 
-impl PostgresState {
+pub(crate) struct ExpiryConfirmer {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    /// The latest time that a reader is waiting to have saved.
+    requested_time: AtomicI64,
+    /// Held while a statement raises the saved time.
+    saving: tokio::sync::Mutex<()>,
+}
+
+impl ExpiryConfirmer {
+    pub(crate) fn new(pool: &Arc<ConnectionPool>, clock: &Arc<PostgresStoreClock>) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            requested_time: AtomicI64::new(0),
+            saving: tokio::sync::Mutex::default(),
+        }
+    }
+
     /// Waits for the writers of recently expired keys, and checks that the keys are unchanged.
     pub(crate) async fn confirm_expired(
         &self,
@@ -91,7 +115,9 @@ impl PostgresState {
         let started = Instant::now();
         let mut chunks = just_expired.keys.chunks(CONFIRMATIONS_MAX);
         let Some(first_chunk) = chunks.next() else { return Ok(Confirmation::AllExpired) };
-        if let Some(index) = self.retry_lock_timeouts(|| self.find_changed(first_chunk)).await? {
+        if let Some(index) =
+            self.pool.retry_lock_timeouts(|| self.find_changed(first_chunk)).await?
+        {
             return Ok(Confirmation::Unconfirmed { index });
         }
 
@@ -121,16 +147,55 @@ impl PostgresState {
         Ok(Confirmation::AllExpired)
     }
 
+    /// Advances the saved time to `at`, which must be in the past.
+    ///
+    /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
+    /// further statement saves the latest of their times.
+    pub(crate) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
+        if at <= self.clock.saved() {
+            return Ok(());
+        }
+
+        self.requested_time.fetch_max(at.as_micros(), Ordering::AcqRel);
+
+        // The timeout includes the wait for the running statement, which can block for as long as a
+        // synchronous standby is unavailable.
+        let limit = Duration::from_millis(DATABASE_RESPONSE_MS_MAX);
+        let saved = timeout(limit, self.save_requested_time(at)).await;
+        saved.unwrap_or_else(|_| Err(response_timeout_error()))
+    }
+
+    async fn save_requested_time(&self, at: Timestamp) -> Result<(), StoreError> {
+        let _guard = self.saving.lock().await;
+        // The statement that this caller waited for may have saved a late enough time.
+        if at <= self.clock.saved() {
+            return Ok(());
+        }
+
+        // `requested_time` is the latest time that any waiting caller needs, and the swap resets it.
+        // An earlier caller may have reset it and then failed to save, so `at` is included
+        // again.
+        let latest_requested = self.requested_time.swap(0, Ordering::AcqRel);
+        let micros = latest_requested.max(at.as_micros());
+        self.pool.retry_lock_timeouts(|| async {
+                retried!(self.pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
+            })
+            .await?;
+
+        self.clock.observe_saved(micros);
+        Ok(())
+    }
+
     /// Waits for the writers of `keys`, and returns the index of the first key whose revision
     /// differs.
     async fn find_changed(&self, keys: &[(Key, Revision)]) -> Result<Option<usize>, StoreError> {
         let names: Vec<_> = keys.iter().map(|(key, _)| key.as_str()).collect();
-        let rows = if self.pool.is_distributed() {
+        let rows = if self.pool.features().is_distributed() {
             // This can deadlock with the expiry sweeper, which also locks rows in several Citus
             // shards. The caller treats that like a lock timeout.
             self.confirm_by_shard(&names).await.map_err(QueryError::into_store_error)?
         } else {
-            retried!(self, pooled => pooled.without_commit(pooled.query(&pooled.statements.confirm, &[&names])))?
+            retried!(self.pool, pooled => pooled.without_commit(pooled.query(&pooled.statements.confirm, &[&names])))?
         };
 
         let mut revisions = HashMap::with_capacity(rows.len());

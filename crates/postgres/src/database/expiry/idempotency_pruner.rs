@@ -5,11 +5,10 @@ use std::time::Duration;
 use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX, metrics};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
-use super::reclaim::Backlog;
+use super::sweeper::Backlog;
 use crate::database::{
-    pool::retried,
+    pool::{ConnectionPool, retried},
     rows::{self, bigint, micros},
-    shared::PostgresState,
 };
 
 const REMOVED_MAX: u64 = RECLAIM_ITEMS_MAX as u64;
@@ -21,15 +20,15 @@ pub(super) struct IdempotencyPruner {
 }
 
 impl IdempotencyPruner {
-    pub(crate) const fn new(bytes_max: u64) -> Self {
+    pub(super) const fn new(bytes_max: u64) -> Self {
         Self { bytes_max, size_cutoff: i64::MIN }
     }
 
     /// Finds the records that exceed the size limit. This reads all records.
     #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
-    pub(super) async fn check_size(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
+    pub(super) async fn check_size(&mut self, pool: &ConnectionPool) -> Result<(), StoreError> {
         let bytes_max = bigint(self.bytes_max);
-        let row = retried!(shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]))?;
+        let row = retried!(pool, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]))?;
 
         let newest_beyond_limit: Option<i64> = rows::column(&row, 0)?;
         self.size_cutoff = newest_beyond_limit.unwrap_or(i64::MIN);
@@ -43,17 +42,17 @@ impl IdempotencyPruner {
     /// reported as dropped early.
     pub(super) async fn prune(
         &self,
-        shared: &PostgresState,
+        pool: &ConnectionPool,
         now: Timestamp,
     ) -> Result<Backlog, StoreError> {
         let retention = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS));
         let age_cutoff = now.as_micros().saturating_sub(retention);
-        if remove_until(shared, age_cutoff).await? == REMOVED_MAX {
+        if remove_until(pool, age_cutoff).await? == REMOVED_MAX {
             return Ok(Backlog::MayRemain);
         }
 
         let is_over_limit = self.size_cutoff > age_cutoff;
-        let evicted = if is_over_limit { remove_until(shared, self.size_cutoff).await? } else { 0 };
+        let evicted = if is_over_limit { remove_until(pool, self.size_cutoff).await? } else { 0 };
         early_evictions::count(evicted);
         if evicted > 0 {
             early_evictions::warn(Timestamp::from_micros(self.size_cutoff), now);
@@ -64,7 +63,7 @@ impl IdempotencyPruner {
 }
 
 /// Removes up to `REMOVED_MAX` records whose timestamp is `cutoff` or earlier, and counts them.
-async fn remove_until(shared: &PostgresState, cutoff: i64) -> Result<u64, StoreError> {
+async fn remove_until(pool: &ConnectionPool, cutoff: i64) -> Result<u64, StoreError> {
     let limit = bigint(REMOVED_MAX);
-    retried!(shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))
+    retried!(pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))
 }

@@ -1,9 +1,7 @@
 //! Hides expired entries from readers, and reclaims their rows.
 
 mod clock_monitor;
-pub(crate) mod confirmation;
+pub(super) mod confirmation;
 mod idempotency_pruner;
-mod reclaim;
-mod saved_time;
-pub(crate) mod sweeper;
-pub(crate) mod visibility;
+pub(super) mod sweeper;
+pub(super) mod visibility;

@@ -15,9 +15,8 @@ use super::{log::commit_id, segment::CommitId};
 use crate::database::{
     errors::query::QueryError,
     limits::{DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX},
-    pool::{pooling_mode::TransactionKind, retried},
+    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
     rows,
-    shared::PostgresState,
 };
 
 /// The columns of `feed_advance.sql`. The commit's timestamp follows its position.
@@ -62,63 +61,61 @@ impl AdvanceTimeout {
     }
 }
 
-impl PostgresState {
-    /// Numbers the transactions that have committed, and returns the end of the log. A read-only
-    /// database cannot number commits, so it returns the last commit that already has a number.
-    pub(super) async fn advance_log(
-        &self,
-        time_limit: AdvanceTimeout,
-    ) -> Result<LogEnd, StoreError> {
-        let row = match time_limit {
-            AdvanceTimeout::Usual => {
-                retried!(self, pooled => pooled.with_timeouts(pooled.query_one(&pooled.statements.feed_advance, &[])))?
-            }
-            AdvanceTimeout::Extended(limit) => self.advance_log_within(limit).await?,
-        };
-
-        let is_on = rows::column(&row, END_IS_ON)?;
-        self.pool.record_feed_on(is_on);
-        if !is_on {
-            return Err(self.no_feed_error());
+/// Numbers the transactions that have committed, and returns the end of the log. A read-only
+/// database cannot number commits, so it returns the last commit that already has a number.
+pub(super) async fn advance_log(
+    pool: &ConnectionPool,
+    time_limit: AdvanceTimeout,
+) -> Result<LogEnd, StoreError> {
+    let row = match time_limit {
+        AdvanceTimeout::Usual => {
+            retried!(pool, pooled => pooled.with_timeouts(pooled.query_one(&pooled.statements.feed_advance, &[])))?
         }
+        AdvanceTimeout::Extended(limit) => advance_log_within(pool, limit).await?,
+    };
 
-        // A read-only database that has never numbered a commit has no position to return.
-        if rows::column::<Option<i64>>(&row, END_POSITION)?.is_none() {
-            return Err(RejectionReason::DatabaseReadOnly.into());
-        }
-
-        Ok(LogEnd {
-            id: commit_id(&row, END_POSITION)?,
-            total_bytes: rows::number(&row, END_TOTAL_BYTES)?,
-        })
+    let is_on = rows::column(&row, END_IS_ON)?;
+    pool.features().record_feed_on(is_on);
+    if !is_on {
+        return Err(no_feed_error(pool));
     }
 
-    /// Runs `feed_advance.sql` with `limit` as both its statement timeout and its response timeout.
-    async fn advance_log_within(&self, limit: Duration) -> Result<Row, StoreError> {
-        let mut pooled = self.pool.get().await?;
-        pooled.mark_in_transaction();
-
-        let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
-        let advance = pooled.query_one(&pooled.statements.feed_advance, &[]);
-        let advance = pooled.with_settings(TransactionKind::Write, &settings, advance);
-        let result = timeout(limit, advance).await;
-
-        pooled.mark_finished();
-        pooled.check_result(result).map_err(QueryError::into_store_error)
+    // A read-only database that has never numbered a commit has no position to return.
+    if rows::column::<Option<i64>>(&row, END_POSITION)?.is_none() {
+        return Err(RejectionReason::DatabaseReadOnly.into());
     }
 
-    /// Fails if the database had no change feed when this node last checked. The error explains why
-    /// there is none.
-    pub(super) fn check_feed(&self) -> Result<(), StoreError> {
-        if self.pool.is_feed_on() { Ok(()) } else { Err(self.no_feed_error()) }
-    }
+    Ok(LogEnd {
+        id: commit_id(&row, END_POSITION)?,
+        total_bytes: rows::number(&row, END_TOTAL_BYTES)?,
+    })
+}
 
-    fn no_feed_error(&self) -> StoreError {
-        StoreError::NotSupported(if self.pool.is_distributed() {
-            "the database has no change feed, because Citus does not allow triggers on a \
-             distributed table"
-        } else {
-            "the database's change feed is off; turn it on with `kvstore migrate --changes on`"
-        })
-    }
+/// Runs `feed_advance.sql` with `limit` as both its statement timeout and its response timeout.
+async fn advance_log_within(pool: &ConnectionPool, limit: Duration) -> Result<Row, StoreError> {
+    let mut pooled = pool.get().await?;
+    pooled.mark_in_transaction();
+
+    let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
+    let advance = pooled.query_one(&pooled.statements.feed_advance, &[]);
+    let advance = pooled.with_settings(TransactionKind::Write, &settings, advance);
+    let result = timeout(limit, advance).await;
+
+    pooled.mark_finished();
+    pooled.check_result(result).map_err(QueryError::into_store_error)
+}
+
+/// Fails if the database had no change feed when this node last checked. The error explains why
+/// there is none.
+pub(super) fn check_feed(pool: &ConnectionPool) -> Result<(), StoreError> {
+    if pool.features().is_feed_on() { Ok(()) } else { Err(no_feed_error(pool)) }
+}
+
+fn no_feed_error(pool: &ConnectionPool) -> StoreError {
+    StoreError::NotSupported(if pool.features().is_distributed() {
+        "the database has no change feed, because Citus does not allow triggers on a \
+         distributed table"
+    } else {
+        "the database's change feed is off; turn it on with `kvstore migrate --changes on`"
+    })
 }

@@ -13,9 +13,8 @@ use tokio_postgres::{Row, types::ToSql};
 
 use super::segment::{Commit, CommitId, LoggedChange, Segment};
 use crate::database::{
-    pool::{pooling_mode::TransactionKind, retried},
+    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
     rows::{self, AFTER_HEADER, bigint},
-    shared::PostgresState,
 };
 
 /// The columns that `feed_changes.sql` returns after the header.
@@ -26,42 +25,40 @@ const VALUE: usize = AFTER_HEADER + 2;
 /// The column of `feed_commits.sql` that has the position. The commit's timestamp follows it.
 const COMMIT_POSITION: usize = 0;
 
-impl PostgresState {
-    /// Reads the commits after the query's cursor, up to position `until`, with their matching
-    /// changes. It stops after the commit in which the query's limit is reached. Only keys with
-    /// one of `value_prefixes` get their values.
-    pub(super) async fn read_segment(
-        &self,
-        query: &FeedQuery,
-        until: u64,
-        value_prefixes: &[Box<str>],
-    ) -> Result<Segment, StoreError> {
-        // In this backend, a cursor's `record` is the position of the last commit that was read
-        // completely, and `changes` is a revision. For example, `record: 7, changes: 42` continues
-        // with the changes of commit 8 that follow revision 42.
-        let FeedCursor { record, changes: revision, .. } = query.after;
-        let after = bigint(record);
-        let until = bigint(until);
-        let revision = bigint(revision);
-        // PostgreSQL rejects strings that contain a NUL character. No key contains one, so replace
-        // such a prefix with SQL NULL, which matches no key.
-        let prefix = if query.prefix.contains('\0') { None } else { Some(&*query.prefix) };
-        let limit = bigint(query.limit as u64);
+/// Reads the commits after the query's cursor, up to position `until`, with their matching
+/// changes. It stops after the commit in which the query's limit is reached. Only keys with
+/// one of `value_prefixes` get their values.
+pub(super) async fn read_segment(
+    pool: &ConnectionPool,
+    query: &FeedQuery,
+    until: u64,
+    value_prefixes: &[Box<str>],
+) -> Result<Segment, StoreError> {
+    // In this backend, a cursor's `record` is the position of the last commit that was read
+    // completely, and `changes` is a revision. For example, `record: 7, changes: 42` continues
+    // with the changes of commit 8 that follow revision 42.
+    let FeedCursor { record, changes: revision, .. } = query.after;
+    let after = bigint(record);
+    let until = bigint(until);
+    let revision = bigint(revision);
+    // PostgreSQL rejects strings that contain a NUL character. No key contains one, so replace
+    // such a prefix with SQL NULL, which matches no key.
+    let prefix = if query.prefix.contains('\0') { None } else { Some(&*query.prefix) };
+    let limit = bigint(query.limit as u64);
 
-        let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
-        let filter: [&(dyn ToSql + Sync); 6] =
-            [&after, &until, &prefix, &revision, &limit, &value_prefixes];
-        let (commit_rows, change_rows) = retried!(self, pooled => pooled.with_index_scans(TransactionKind::Snapshot, async {
-            let commits = pooled.query(&pooled.statements.feed_commits, &range);
-            let changes = pooled.query(&pooled.statements.feed_changes, &filter);
-            let (commits, changes) = tokio::join!(biased; commits, changes);
-            Ok((commits?, changes?))
-        }))?;
+    let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
+    let filter: [&(dyn ToSql + Sync); 6] =
+        [&after, &until, &prefix, &revision, &limit, &value_prefixes];
+    let (commit_rows, change_rows) = retried!(pool, pooled => pooled.with_index_scans(TransactionKind::Snapshot, async {
+        let commits = pooled.query(&pooled.statements.feed_commits, &range);
+        let changes = pooled.query(&pooled.statements.feed_changes, &filter);
+        let (commits, changes) = tokio::join!(biased; commits, changes);
+        Ok((commits?, changes?))
+    }))?;
 
-        let is_long = change_rows.len() >= long_work::ITEMS_MIN;
-        let build = async { build_segment(query, &commit_rows, &change_rows) };
-        long_work::run(|| is_long, build).await
-    }
+    let is_long = change_rows.len() >= long_work::ITEMS_MIN;
+    let build = async { build_segment(query, &commit_rows, &change_rows) };
+    long_work::run(|| is_long, build).await
 }
 
 /// Reads a commit's position from `column` and its timestamp from the next column.

@@ -9,9 +9,8 @@ use tokio_postgres::{Row, types::ToSql};
 
 use super::segment::CommitId;
 use crate::database::{
-    pool::{pooling_mode::TransactionKind, retried},
+    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
     rows::{self, bigint},
-    shared::PostgresState,
 };
 
 /// The columns of `feed_values.sql` that identify a put, in addition to its key.
@@ -51,36 +50,34 @@ impl PutId {
     }
 }
 
-impl PostgresState {
-    /// Reads the values of puts, which must be in commit order.
-    pub(super) async fn read_logged_values(
-        &self,
-        missing: Vec<MissingValue<'_>>,
-    ) -> Result<(), StoreError> {
-        let mut commits: Vec<_> = missing.iter().map(|put| put.commit).collect();
-        commits.dedup();
-        let (positions, stamps): (Vec<_>, Vec<_>) =
-            commits.iter().map(|id| (bigint(id.position), bigint(id.stamp))).unzip();
+/// Reads the values of puts, which must be in commit order.
+pub(super) async fn read_logged_values(
+    pool: &ConnectionPool,
+    missing: Vec<MissingValue<'_>>,
+) -> Result<(), StoreError> {
+    let mut commits: Vec<_> = missing.iter().map(|put| put.commit).collect();
+    commits.dedup();
+    let (positions, stamps): (Vec<_>, Vec<_>) =
+        commits.iter().map(|id| (bigint(id.position), bigint(id.stamp))).unzip();
 
-        let ids: Vec<_> = missing.iter().map(PutId::of).collect();
-        let (keys, revisions): (Vec<_>, Vec<_>) =
-            ids.iter().map(|id| (id.key.as_str(), bigint(id.revision))).unzip();
+    let ids: Vec<_> = missing.iter().map(PutId::of).collect();
+    let (keys, revisions): (Vec<_>, Vec<_>) =
+        ids.iter().map(|id| (id.key.as_str(), bigint(id.revision))).unzip();
 
-        let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
-        let rows = retried!(self, pooled => pooled.with_index_scans(
-            TransactionKind::Snapshot,
-            pooled.query(&pooled.statements.feed_values, &parameters),
-        ))?;
+    let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
+    let rows = retried!(pool, pooled => pooled.with_index_scans(
+        TransactionKind::Snapshot,
+        pooled.query(&pooled.statements.feed_values, &parameters),
+    ))?;
 
-        let mut entries: HashMap<_, _> =
-            ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();
-        for row in rows {
-            if let Some(entry) = entries.remove(&PutId::from_row(&row)?) {
-                rows::add_value(entry, &row)?;
-            }
+    let mut entries: HashMap<_, _> =
+        ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();
+    for row in rows {
+        if let Some(entry) = entries.remove(&PutId::from_row(&row)?) {
+            rows::add_value(entry, &row)?;
         }
-
-        // A missing row was trimmed or lost after its header had been read.
-        if entries.is_empty() { Ok(()) } else { Err(StoreError::Purged) }
     }
+
+    // A missing row was trimmed or lost after its header had been read.
+    if entries.is_empty() { Ok(()) } else { Err(StoreError::Purged) }
 }

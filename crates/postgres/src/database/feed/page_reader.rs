@@ -14,16 +14,19 @@ use tokio::{
 };
 
 use super::{
+    advance::check_feed,
+    log::read_segment,
+    logged_values::read_logged_values,
     page_builder::{FeedPageBuilder, PageSpace},
     tail::LogTail,
 };
 use crate::database::{
     limits::{FEED_QUERIES_MAX, FEED_STATEMENT_COMMITS_MAX},
-    shared::PostgresState,
+    pool::ConnectionPool,
 };
 
 pub(super) struct PageReader {
-    shared: Arc<PostgresState>,
+    pool: Arc<ConnectionPool>,
     /// The memory budget for feed pages. It is half of the store's budget, so that stalled watchers
     /// leave memory for other requests.
     budget: Budget,
@@ -39,10 +42,10 @@ pub(super) struct PageRead<Page> {
 }
 
 impl PageReader {
-    pub(super) fn new(shared: &Arc<PostgresState>) -> Self {
+    pub(super) fn new(pool: &Arc<ConnectionPool>, budget: &Budget) -> Self {
         Self {
-            shared: Arc::clone(shared),
-            budget: shared.budget.sub_budget(shared.budget.limit() / 2),
+            pool: Arc::clone(pool),
+            budget: budget.sub_budget(budget.limit() / 2),
             queries: Semaphore::new(FEED_QUERIES_MAX),
         }
     }
@@ -53,7 +56,7 @@ impl PageReader {
         tail: &LogTail,
         query: &FeedQuery,
     ) -> Result<PageRead<ReservedRead<FeedPage>>, StoreError> {
-        self.shared.check_feed()?;
+        check_feed(&self.pool)?;
         let PageRead { mut page, has_more } = match self.select_from_memory(tail, query)? {
             Some(page) => PageRead { page, has_more: false },
             None => Box::pin(self.select_from_tables(query)).await?,
@@ -62,7 +65,7 @@ impl PageReader {
         let missing = page.missing_values();
         if !missing.is_empty() {
             let _permit = self.query_permit().await?;
-            Box::pin(self.shared.read_logged_values(missing)).await?;
+            Box::pin(read_logged_values(&self.pool, missing)).await?;
         }
 
         Ok(PageRead { page: page.finish(), has_more })
@@ -102,7 +105,7 @@ impl PageReader {
         let _permit = self.query_permit().await?;
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
         let no_value_prefixes = &[];
-        let segment = self.shared.read_segment(query, until, no_value_prefixes).await?;
+        let segment = read_segment(&self.pool, query, until, no_value_prefixes).await?;
 
         let mut page = FeedPageBuilder::new(query, &self.budget);
         let commits = segment.after(&query.after).ok_or(StoreError::Purged)?;
@@ -111,7 +114,7 @@ impl PageReader {
     }
 
     async fn query_permit(&self) -> Result<SemaphorePermit<'_>, RejectionReason> {
-        let wait = self.shared.pool.time_limits.queue_wait;
+        let wait = self.pool.time_limits().queue_wait;
         match timeout(wait, self.queries.acquire()).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) | Err(_) => Err(RejectionReason::DatabaseBusy),

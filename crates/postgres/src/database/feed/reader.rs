@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{ReservedRead, StoreError};
+use kvstore_storage::{Budget, ReservedRead, StoreError};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use tokio::{
     sync::watch,
@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use super::{
+    advance::check_feed,
     numbering_calls::CallNumber,
     page_reader::{PageRead, PageReader},
     recent_commits::RecentCommits,
@@ -22,11 +23,11 @@ use super::{
 use crate::database::{
     background::BackgroundTask,
     limits::{DATABASE_LOCK_MS_MAX, FEED_SEARCH_MS_MAX},
-    shared::PostgresState,
+    pool::ConnectionPool,
 };
 
 pub(in crate::database) struct ChangeFeed {
-    shared: Arc<PostgresState>,
+    pool: Arc<ConnectionPool>,
     pub(super) tail: Arc<LogTail>,
     task: BackgroundTask,
     pages: PageReader,
@@ -48,15 +49,15 @@ enum SearchResult {
 }
 
 impl ChangeFeed {
-    pub(in crate::database) fn start(shared: &Arc<PostgresState>) -> Self {
+    pub(in crate::database) fn start(pool: &Arc<ConnectionPool>, budget: &Budget) -> Self {
         let tail = Arc::new(LogTail::new());
         let task = BackgroundTask::spawn({
             let tail = Arc::clone(&tail);
-            let shared = Arc::clone(shared);
-            async move { tail.run(&shared).await }
+            let pool = Arc::clone(pool);
+            async move { tail.run(&pool).await }
         });
 
-        Self { shared: Arc::clone(shared), tail, task, pages: PageReader::new(shared) }
+        Self { pool: Arc::clone(pool), tail, task, pages: PageReader::new(pool, budget) }
     }
 
     pub(in crate::database) fn stop(&self) {
@@ -65,7 +66,7 @@ impl ChangeFeed {
     }
 
     pub(in crate::database) fn check(&self) -> Result<(), StoreError> {
-        self.shared.check_feed()
+        check_feed(&self.pool)
     }
 
     pub(in crate::database) async fn end(&self) -> Result<FeedCursor, StoreError> {

@@ -15,7 +15,8 @@ use tokio::{
 };
 
 use super::{
-    advance::{AdvanceTimeout, LogEnd},
+    advance::{AdvanceTimeout, LogEnd, advance_log},
+    log::read_segment,
     numbering_calls::NumberingCalls,
     recent_commits::{RecentCommits, RecentSegment},
     waiting_readers::{WaitingReaderGuard, WaitingReaders},
@@ -24,7 +25,7 @@ use crate::database::{
     limits::{
         FEED_CALL_INTERVAL_MS_MIN, FEED_POLL_CHANGES_MAX, FEED_POLL_MS, FEED_RECENT_BYTES_MAX,
     },
-    shared::PostgresState,
+    pool::ConnectionPool,
 };
 
 pub(super) struct LogTail {
@@ -60,7 +61,7 @@ impl LogTail {
         self.recent.send_modify(|recent| recent.is_stopped = true);
     }
 
-    pub(super) async fn run(&self, shared: &PostgresState) {
+    pub(super) async fn run(&self, pool: &ConnectionPool) {
         // The end of the commits in memory, if there are any.
         let mut recent_end = None;
         let mut time_limit = AdvanceTimeout::Usual;
@@ -69,13 +70,13 @@ impl LogTail {
         loop {
             let started_at = Instant::now();
             let call = self.calls.begin_call();
-            let result = shared.advance_log(time_limit).await;
+            let result = advance_log(pool, time_limit).await;
             time_limit = time_limit.after_call(started_at.elapsed(), &result);
 
             let is_polling = self.readers.needs_polling();
             match result {
                 Ok(log_end) if is_polling => {
-                    self.extend_recent(shared, recent_end, log_end).await;
+                    self.extend_recent(pool, recent_end, log_end).await;
                     recent_end = Some(log_end);
                 }
                 // The recent commits stay valid while the database is unavailable.
@@ -101,13 +102,13 @@ impl LogTail {
     /// `log_end`, and readers that are behind it query the tables.
     async fn extend_recent(
         &self,
-        shared: &PostgresState,
+        pool: &ConnectionPool,
         recent_end: Option<LogEnd>,
         log_end: LogEnd,
     ) {
         let new_commits = match recent_end {
             Some(from) if from == log_end => return,
-            Some(from) => read_recent(shared, from, log_end, &self.readers.value_prefixes()).await,
+            Some(from) => read_recent(pool, from, log_end, &self.readers.value_prefixes()).await,
             None => None,
         };
 
@@ -122,7 +123,7 @@ impl LogTail {
 /// `None` if there are too many changes, if they cannot be read, or if the log was restarted in
 /// between, for example by a restore.
 async fn read_recent(
-    shared: &PostgresState,
+    pool: &ConnectionPool,
     from: LogEnd,
     end: LogEnd,
     value_prefixes: &[Box<str>],
@@ -141,7 +142,7 @@ async fn read_recent(
     };
     // Positions number the commits, so this bounds the number of commits as well as of changes.
     let until = end.id.position.min(from.id.position + FEED_POLL_CHANGES_MAX as u64);
-    let segment = shared.read_segment(&query, until, value_prefixes).await.ok()?;
+    let segment = read_segment(pool, &query, until, value_prefixes).await.ok()?;
 
     let is_complete = segment.start == from.id && segment.end() == end.id;
     is_complete.then(|| RecentSegment::new(segment))

@@ -13,9 +13,8 @@ use crate::database::{
     background::PeriodicJob,
     config::FeedRetention,
     limits::{FEED_STATEMENT_COMMITS_MAX, FEED_TRIM_BYTES_MAX},
-    pool::{pooling_mode::TransactionKind, retried},
+    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
     rows::{self, bigint, micros},
-    shared::PostgresState,
 };
 
 /// Once in this many rounds, the log is checked from its beginning. This happens even if the log
@@ -27,7 +26,7 @@ const FIRST_KEPT: usize = 0;
 const HAS_MORE: usize = 1;
 
 pub(in crate::database) struct FeedTrimmer {
-    shared: Arc<PostgresState>,
+    pool: Arc<ConnectionPool>,
     tail: Arc<LogTail>,
     retention: FeedRetention,
     rounds: u32,
@@ -41,13 +40,13 @@ pub(in crate::database) struct FeedTrimmer {
 
 impl FeedTrimmer {
     pub(in crate::database) fn new(
-        shared: &Arc<PostgresState>,
+        pool: &Arc<ConnectionPool>,
         feed: &ChangeFeed,
         retention: FeedRetention,
     ) -> Self {
-        let shared = Arc::clone(shared);
+        let pool = Arc::clone(pool);
         let tail = Arc::clone(&feed.tail);
-        Self { shared, tail, retention, rounds: 0, trimmed_end: 0, first_kept: 0 }
+        Self { pool, tail, retention, rounds: 0, trimmed_end: 0, first_kept: 0 }
     }
 
     /// Deletes some of the oldest commits, and returns whether more must be deleted.
@@ -59,7 +58,7 @@ impl FeedTrimmer {
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
 
-        let row = retried!(self.shared, pooled => pooled.with_index_scans(
+        let row = retried!(self.pool, pooled => pooled.with_index_scans(
             TransactionKind::Write,
             pooled.query_opt(&pooled.statements.feed_trim, &parameters),
         ))?;
@@ -71,7 +70,7 @@ impl FeedTrimmer {
 
     async fn publish_age(&self) -> Result<(), StoreError> {
         let row =
-            retried!(self.shared, pooled => pooled.query_opt(&pooled.statements.feed_age, &[]))?;
+            retried!(self.pool, pooled => pooled.query_opt(&pooled.statements.feed_age, &[]))?;
         let micros: i64 = row.map_or(Ok(0), |row| rows::column(&row, 0))?;
 
         let age = Duration::from_micros(micros.max(0).unsigned_abs());
@@ -101,7 +100,7 @@ impl PeriodicJob for FeedTrimmer {
         }
 
         let is_due = is_full_check || end != self.trimmed_end;
-        if is_due && !self.shared.pool.availability().is_read_only() {
+        if is_due && !self.pool.availability().is_read_only() {
             // After a failure, the next round tries again even if the log has not grown.
             self.trimmed_end = 0;
             let mut has_more = true;

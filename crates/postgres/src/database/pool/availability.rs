@@ -15,7 +15,7 @@ pub(crate) const NO_STANDBY: &str = "the database waits for a synchronous standb
 
 /// The most recently observed state of the database.
 #[derive(Debug, Default)]
-pub(super) struct DatabaseAvailability {
+pub(crate) struct DatabaseAvailability {
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
     lacks_standby: AtomicBool,

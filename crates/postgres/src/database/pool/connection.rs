@@ -27,15 +27,15 @@ use crate::database::{
 pub(crate) struct DatabaseConnection {
     pub(crate) client: Client,
     pub(crate) statements: Arc<Statements>,
-    pub(crate) pooling: PoolingMode,
-    pub(crate) begin: BeginStatements,
+    pub(super) pooling: PoolingMode,
+    pub(super) begin: BeginStatements,
     /// Whether the table is sharded, in which case multi-key reads do not share a snapshot.
     pub(crate) is_distributed: bool,
     /// Whether the server was a read-only primary when the connection was opened.
     pub(crate) is_read_only: bool,
     /// The number of warnings that the server has sent. A warning during a commit means that the
     /// outcome is unknown.
-    pub(crate) warnings: Arc<AtomicUsize>,
+    pub(super) warnings: Arc<AtomicUsize>,
     /// The task that drives the connection's I/O. Aborting it closes the socket.
     pub(crate) task: AbortHandle,
     pub(super) opened_at: Instant,

@@ -35,7 +35,7 @@ struct WithheldPermits {
 }
 
 impl ConnectionLimiter {
-    pub(crate) fn new(connections: usize) -> Self {
+    pub(super) fn new(connections: usize) -> Self {
         Self(Arc::new(LimiterState {
             capacity: connections,
             permits: Arc::new(Semaphore::new(connections)),
@@ -44,7 +44,7 @@ impl ConnectionLimiter {
     }
 
     /// Waits for a permit. Returns `None` if none becomes available before `until`.
-    pub(crate) async fn acquire(&self, until: tokio::time::Instant) -> Option<DatabasePermit> {
+    pub(super) async fn acquire(&self, until: tokio::time::Instant) -> Option<DatabasePermit> {
         self.refill();
         timeout_at(until, Arc::clone(&self.0.permits).acquire_owned()).await.ok()?.ok()
     }

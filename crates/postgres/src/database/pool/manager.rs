@@ -36,14 +36,14 @@ use crate::database::{
 };
 
 pub(super) struct ConnectionManager {
-    pub(crate) target: ConnectTarget,
-    pub(crate) state: PoolState,
+    pub(super) target: ConnectTarget,
+    pub(super) state: PoolState,
     setup: SessionSetup,
 }
 
 impl ConnectionManager {
-    pub(crate) fn new(config: PostgresConfig, time: Arc<PostgresStoreClock>) -> Self {
-        let setup = SessionSetup::new(&config, time);
+    pub(super) fn new(config: PostgresConfig, clock: Arc<PostgresStoreClock>) -> Self {
+        let setup = SessionSetup::new(&config, clock);
         Self { target: config.target, state: PoolState::new(), setup }
     }
 

@@ -1,17 +1,21 @@
 //! The connection pool, from which requests borrow a `PooledConnection`, and the macro `retried!`,
 //! which runs a single statement on such a connection.
 
-pub(crate) mod availability;
-pub(crate) mod connection;
+pub(super) mod availability;
+pub(super) mod connection;
+mod features;
 mod limiter;
 mod manager;
-pub(crate) mod pooled_connection;
-pub(crate) mod pooling_mode;
+pub(super) mod pooled_connection;
+pub(super) mod pooling_mode;
 mod session_setup;
 mod state;
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -20,10 +24,11 @@ use deadpool::{
     managed::{self, QueueMode},
 };
 use kvstore_storage::{StoreError, TimeLimits};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::{
     availability::DatabaseAvailability,
+    features::DatabaseFeatures,
     limiter::{ConnectionLimiter, DatabasePermit},
     manager::ConnectionManager,
     pooled_connection::PooledConnection,
@@ -34,26 +39,34 @@ use super::{
     errors::{
         classify::is_conflict,
         connect::{ConnectError, pool_error},
+        query::is_contention,
     },
-    limits::DATABASE_UNUSED_SECONDS_MAX,
+    limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_UNUSED_SECONDS_MAX},
     store_clock::PostgresStoreClock,
 };
+
+/// Keeps a read from spinning if its statement fails without waiting for a lock.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 pub(super) struct ConnectionPool {
     connections: managed::Pool<ConnectionManager>,
     limiter: ConnectionLimiter,
-    pub(super) time_limits: &'static TimeLimits,
+    time_limits: &'static TimeLimits,
+    /// The incarnation of the server that responded last.
+    server: AtomicU64,
+    /// Held by the statement that is currently retrying after a lock timeout.
+    lock_retry: tokio::sync::Mutex<()>,
 }
 
 impl ConnectionPool {
     pub(super) fn new(
         config: PostgresConfig,
-        time: Arc<PostgresStoreClock>,
+        clock: Arc<PostgresStoreClock>,
     ) -> Result<Self, String> {
         let connect_timeout = config.target.connect_timeout_total();
         let connections_max = config.connections;
         let time_limits = config.time_limits;
-        let manager = ConnectionManager::new(config, time);
+        let manager = ConnectionManager::new(config, clock);
 
         let built = managed::Pool::builder(manager)
             .max_size(connections_max)
@@ -66,7 +79,13 @@ impl ConnectionPool {
             .build();
 
         let connections = built.map_err(|error| error.to_string())?;
-        Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max), time_limits })
+        Ok(Self {
+            connections,
+            limiter: ConnectionLimiter::new(connections_max),
+            time_limits,
+            server: AtomicU64::new(0),
+            lock_retry: tokio::sync::Mutex::default(),
+        })
     }
 
     pub(super) async fn get(&self) -> Result<PooledConnection, StoreError> {
@@ -131,6 +150,23 @@ impl ConnectionPool {
         }
     }
 
+    /// Runs a statement that is safe to repeat, and retries it after lock timeouts. All such retries
+    /// take turns, so that a row that stays locked cannot make them occupy the whole pool.
+    pub(super) async fn retry_lock_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        statement: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        let until = Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
+
+        let mut result = statement().await;
+        while result.as_ref().is_err_and(is_contention) && Instant::now() < until {
+            sleep(LOCK_RETRY_DELAY).await;
+            let Ok(_turn) = timeout_at(until, self.lock_retry.lock()).await else { break };
+            result = statement().await;
+        }
+        result
+    }
+
     /// Closes idle connections, because another node may be waiting for a connection slot.
     pub(super) fn trim(&self) {
         drop(self.connections.retain(|_, metrics| {
@@ -143,25 +179,21 @@ impl ConnectionPool {
         self.connections.status().max_size
     }
 
-    /// Returns whether any connection has found the table to be sharded.
-    pub(super) fn is_distributed(&self) -> bool {
-        self.state().is_distributed.load(Ordering::Acquire)
+    pub(super) const fn time_limits(&self) -> &'static TimeLimits {
+        self.time_limits
     }
 
-    pub(super) fn has_field_ttls(&self) -> bool {
-        self.state().has_field_ttls.load(Ordering::Acquire)
+    /// Returns the incarnation of the server that responded last.
+    pub(super) fn server(&self) -> u64 {
+        self.server.load(Ordering::Acquire)
     }
 
-    pub(super) fn record_field_ttls(&self) {
-        self.state().has_field_ttls.store(true, Ordering::Release);
+    pub(super) fn record_server(&self, server: u64) {
+        self.server.store(server, Ordering::Release);
     }
 
-    pub(super) fn is_feed_on(&self) -> bool {
-        self.state().is_feed_on.load(Ordering::Acquire)
-    }
-
-    pub(super) fn record_feed_on(&self, is_on: bool) {
-        self.state().is_feed_on.store(is_on, Ordering::Release);
+    pub(super) fn features(&self) -> &DatabaseFeatures {
+        &self.state().features
     }
 
     pub(super) fn availability(&self) -> &DatabaseAvailability {
@@ -186,16 +218,18 @@ impl ConnectionPool {
 }
 
 /// Runs a statement on a connection from the pool, and retries once after a broken connection or a
-/// serialization failure. The statement must be safe to run twice. A third argument replaces the
-/// conversion of the `QueryError` into a `StoreError`.
+/// serialization failure. The statement must be safe to run twice.
+///
+/// In `retried!(pool, pooled => pooled.query(...))`, `pooled` names the borrowed connection. A third
+/// argument replaces the conversion of the `QueryError` into a `StoreError`.
 macro_rules! retried {
-    ($shared:expr, $pooled:ident => $query:expr) => {
-        retried!($shared, $pooled => $query, $crate::database::errors::query::QueryError::into_store_error)
+    ($pool:expr, $pooled:ident => $query:expr) => {
+        retried!($pool, $pooled => $query, $crate::database::errors::query::QueryError::into_store_error)
     };
-    ($shared:expr, $pooled:ident => $query:expr, $convert:expr) => {{
+    ($pool:expr, $pooled:ident => $query:expr, $convert:expr) => {{
         let mut is_retry = false;
         loop {
-            let mut $pooled = $shared.pool.get().await?;
+            let mut $pooled = $pool.get().await?;
             // This ensures that the statement is canceled if the connection is dropped before the
             // response arrives.
             $pooled.mark_in_transaction();

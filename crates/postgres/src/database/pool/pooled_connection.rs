@@ -49,7 +49,7 @@ pub(crate) struct PooledConnection {
 }
 
 impl PooledConnection {
-    pub(crate) const fn new(
+    pub(super) const fn new(
         object: Object<ConnectionManager>,
         pool: Pool<ConnectionManager>,
         permit: DatabasePermit,

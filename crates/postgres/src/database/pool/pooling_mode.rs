@@ -79,7 +79,7 @@ pub(super) struct BeginStatements {
 
 impl BeginStatements {
     /// With transaction pooling, the statements also apply the settings that a session would have.
-    pub(crate) fn new(pooling: PoolingMode) -> Self {
+    pub(super) fn new(pooling: PoolingMode) -> Self {
         let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         if pooling == PoolingMode::Session {
             return Self { snapshot: snapshot.into(), write: vec!["BEGIN".into()] };
@@ -121,7 +121,7 @@ impl BeginStatements {
         self.write.push(ENABLE_WARNINGS.into());
     }
 
-    pub(crate) fn get(&self, kind: TransactionKind) -> &[String] {
+    pub(super) fn get(&self, kind: TransactionKind) -> &[String] {
         match kind {
             TransactionKind::Snapshot => std::slice::from_ref(&self.snapshot),
             TransactionKind::Write => &self.write,

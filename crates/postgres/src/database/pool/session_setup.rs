@@ -38,21 +38,21 @@ use crate::database::{
 };
 
 pub(super) struct SessionSetup {
-    pub(crate) pooling: PoolingMode,
+    pub(super) pooling: PoolingMode,
     /// Unprepared statements that all connections share in transaction pooling mode.
     shared_statements: Mutex<Option<Arc<Statements>>>,
     migrate: MigrationPolicy,
-    time: Arc<PostgresStoreClock>,
+    clock: Arc<PostgresStoreClock>,
     is_migrated: AtomicBool,
 }
 
 /// The properties and statements of a newly configured session.
 pub(super) struct PreparedSession {
     /// The start time of the database server, which identifies its current run.
-    pub(crate) server: i64,
-    pub(crate) is_distributed: bool,
-    pub(crate) statements: Arc<Statements>,
-    pub(crate) begin: BeginStatements,
+    pub(super) server: i64,
+    pub(super) is_distributed: bool,
+    pub(super) statements: Arc<Statements>,
+    pub(super) begin: BeginStatements,
     /// Whether statements fail if row-level security starts to apply.
     pub(super) notices_hidden_rows: bool,
 }
@@ -65,18 +65,18 @@ pub(super) enum RolePolicies {
 }
 
 impl SessionSetup {
-    pub(crate) const fn new(config: &PostgresConfig, time: Arc<PostgresStoreClock>) -> Self {
+    pub(super) const fn new(config: &PostgresConfig, clock: Arc<PostgresStoreClock>) -> Self {
         Self {
             pooling: config.pooling,
             shared_statements: Mutex::new(None),
             migrate: config.migrate,
-            time,
+            clock,
             is_migrated: AtomicBool::new(false),
         }
     }
 
     /// Migrates the schema if necessary and configures the session.
-    pub(crate) async fn prepare(
+    pub(super) async fn prepare(
         &self,
         client: &Client,
         pool: &PoolState,
@@ -91,9 +91,9 @@ impl SessionSetup {
 
         let (is_distributed, is_feed_on) =
             tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
-        pool.is_feed_on.store(is_feed_on, Ordering::Release);
+        pool.features.record_feed_on(is_feed_on);
         if is_distributed {
-            pool.record_distributed();
+            pool.features.record_distributed();
         }
         detect_field_ttls(client, &schema, pool).await?;
 
@@ -165,7 +165,7 @@ impl SessionSetup {
             }
         };
 
-        self.time.observe_saved(row.try_get("store_time")?);
+        self.clock.observe_saved(row.try_get("store_time")?);
         if row.try_get::<_, &str>("fsync")? == "off" {
             report_fsync_off("the database");
         }
@@ -219,12 +219,12 @@ async fn detect_field_ttls(
     schema: &SchemaQualifier,
     pool: &PoolState,
 ) -> Result<(), Error> {
-    if pool.has_field_ttls.load(Ordering::Acquire) {
+    if pool.features.has_field_ttls() {
         return Ok(());
     }
 
     let sql = schema.qualify(include_str!("../sql/has_field_ttls.sql"));
     let is_enabled = client.query_typed_one(&sql, &[]).await?.try_get(0)?;
-    pool.has_field_ttls.fetch_or(is_enabled, Ordering::AcqRel);
+    pool.features.merge_field_ttls(is_enabled);
     Ok(())
 }

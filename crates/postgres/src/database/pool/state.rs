@@ -4,20 +4,15 @@
 //! Each connection remembers the pool's *generation* from the time when it was opened. Advancing the
 //! generation invalidates all existing connections.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::availability::DatabaseAvailability;
+use super::{availability::DatabaseAvailability, features::DatabaseFeatures};
 
 pub(super) struct PoolState {
-    pub(crate) availability: DatabaseAvailability,
-    /// Whether Citus has sharded the table.
-    pub(crate) is_distributed: AtomicBool,
-    /// Whether the change feed's triggers existed when this node last checked.
-    pub(crate) is_feed_on: AtomicBool,
-    /// Set once this node has seen that field TTLs are enabled.
-    pub(crate) has_field_ttls: AtomicBool,
+    pub(super) availability: DatabaseAvailability,
+    pub(super) features: DatabaseFeatures,
     generation: AtomicU64,
     /// The server incarnations seen so far. An incarnation is one run of a database server, and is
     /// identified by its start time in microseconds.
@@ -25,21 +20,12 @@ pub(super) struct PoolState {
 }
 
 impl PoolState {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             availability: DatabaseAvailability::default(),
-            is_distributed: AtomicBool::new(false),
-            is_feed_on: AtomicBool::new(true),
-            has_field_ttls: AtomicBool::new(false),
+            features: DatabaseFeatures::new(),
             generation: AtomicU64::new(0),
             servers: Mutex::default(),
-        }
-    }
-
-    pub(super) fn record_distributed(&self) {
-        let was_distributed = self.is_distributed.swap(true, Ordering::AcqRel);
-        if !was_distributed {
-            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
         }
     }
 

@@ -1,8 +1,7 @@
 //! Reads entries.
 
-pub(crate) mod queue;
-mod range;
-mod read;
-pub(crate) mod several_keys;
-pub(crate) mod single_key;
-pub(crate) mod snapshot;
+mod queue;
+pub(super) mod range;
+pub(super) mod several_keys;
+pub(super) mod single_key;
+pub(super) mod snapshot;

@@ -26,13 +26,13 @@ pub(super) enum BatchedRead {
 }
 
 pub(super) struct ReadWaiter {
-    pub(crate) key: Key,
-    pub(crate) projection: Projection,
-    pub(crate) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
+    pub(super) key: Key,
+    pub(super) projection: Projection,
+    pub(super) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
 }
 
 #[derive(Default)]
-pub(crate) struct ReadQueue(Mutex<ReadQueueState>);
+pub(super) struct ReadQueue(Mutex<ReadQueueState>);
 
 #[derive(Default)]
 struct ReadQueueState {
@@ -44,7 +44,7 @@ struct ReadQueueState {
 impl ReadQueue {
     /// Queues a read. Returns `true` if the caller must start a new read task, because none is
     /// running or enough reads are queued to justify another.
-    pub(crate) fn add(&self, waiter: ReadWaiter) -> Result<bool, StoreError> {
+    pub(super) fn add(&self, waiter: ReadWaiter) -> Result<bool, StoreError> {
         let mut state = self.0.lock();
         if state.waiting.len() >= READ_QUEUE_MAX {
             return Err(RejectionReason::ReadQueueFull.into());
@@ -61,7 +61,7 @@ impl ReadQueue {
     }
 
     /// Removes and returns the oldest reads, as many as one statement may serve.
-    pub(crate) fn take(&self) -> Vec<ReadWaiter> {
+    pub(super) fn take(&self) -> Vec<ReadWaiter> {
         let waiting = &mut self.0.lock().waiting;
         let later_reads = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
         std::mem::replace(waiting, later_reads)
@@ -79,7 +79,7 @@ impl ReadQueue {
 
     /// Records that a read task has failed. If it was the last one, the queued reads fail too, so
     /// that they do not wait forever.
-    pub(crate) fn fail(&self) {
+    pub(super) fn fail(&self) {
         let mut state = self.0.lock();
         state.running -= 1;
         if state.running == 0 {

@@ -5,10 +5,13 @@
 //! starts over and lets the first query return larger values. One query is then enough, so a busy
 //! key cannot make the read fail repeatedly.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use kvstore_storage::{
-    EngineError, RejectionReason, ReservedRead, ResponseReservation, StoreError,
+    Budget, EngineError, RejectionReason, ReservedRead, ResponseReservation, StoreError,
 };
 use kvstore_types::{Entry, Key, limits::INLINE_VALUE_BYTES_MAX};
 use tokio_postgres::Row;
@@ -16,18 +19,19 @@ use tokio_postgres::Row;
 use crate::database::{
     errors::query::QueryError,
     expiry::{
-        confirmation::{Confirmation, JustExpired},
+        confirmation::{Confirmation, ExpiryConfirmer, JustExpired},
         visibility::{RowVisibility, visibility_of},
     },
     limits::DATABASE_ATTEMPTS_MAX,
     pool::{
+        ConnectionPool,
         connection::{SqlParameters, with_response_timeout},
         pooled_connection::PooledConnection,
         retried,
     },
     rows::{self, ENTRY_CLOCK, ENTRY_VALUE, bigint},
-    shared::PostgresState,
     statements::{SqlQuery, Statements},
+    store_clock::PostgresStoreClock,
 };
 
 /// Where the queries of a read run.
@@ -55,9 +59,30 @@ enum LargeValues {
     Outdated,
 }
 
-impl PostgresState {
+pub(crate) struct MultiKeyReader {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    confirmer: Arc<ExpiryConfirmer>,
+    budget: Budget,
+}
+
+impl MultiKeyReader {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        confirmer: &Arc<ExpiryConfirmer>,
+        budget: &Budget,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            confirmer: Arc::clone(confirmer),
+            budget: budget.clone(),
+        }
+    }
+
     /// Only the first `value_count` keys need their values if those are large.
-    pub(crate) async fn read_many(
+    pub(crate) async fn read(
         &self,
         keys: &[Key],
         value_count: usize,
@@ -80,7 +105,7 @@ impl PostgresState {
             drop(previous_reservation.take());
             let reservation = self.reserve_for_entries(keys, &live, &unread)?;
 
-            if self.confirm_expired(&just_expired).await? == Confirmation::AllExpired
+            if self.confirmer.confirm_expired(&just_expired).await? == Confirmation::AllExpired
                 && self.read_large_values(&mut live, &unread, &mut source).await?
                     == LargeValues::AllRead
             {
@@ -106,7 +131,7 @@ impl PostgresState {
     ) -> Result<Vec<Row>, StoreError> {
         match source {
             ReadSource::Pool => {
-                retried!(self, pooled => pooled.query(statement(&pooled.statements), parameters))
+                retried!(self.pool, pooled => pooled.query(statement(&pooled.statements), parameters))
             }
             ReadSource::Snapshot(pooled) => {
                 let result =
@@ -121,9 +146,9 @@ impl PostgresState {
     fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
         // Use one time for all rows, which is not earlier than the time at which any of them was
         // read. A database clock of 0 gives a lower bound to start from.
-        let mut now = self.time.at(0);
+        let mut now = self.clock.at(0);
         for row in &rows {
-            now = now.max(self.time.at(rows::column(row, ENTRY_CLOCK)?));
+            now = now.max(self.clock.at(rows::column(row, ENTRY_CLOCK)?));
         }
 
         let mut live = HashMap::with_capacity(rows.len());
@@ -179,7 +204,7 @@ impl PostgresState {
         let rows = self
             .query_in(
                 source,
-                |statements| statements.values_at_revisions(self.pool.is_distributed()),
+                |statements| statements.values_at_revisions(self.pool.features().is_distributed()),
                 &[&names, &revisions],
             )
             .await?;

@@ -13,89 +13,95 @@ use std::{convert::identity, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use kvstore_storage::{
-    RejectionReason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
+    Budget, RejectionReason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX,
+    reserve_for_entry,
 };
 use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
 use tokio_postgres::Row;
 
-use super::queue::{BatchedRead, ReadWaiter};
+use super::queue::{BatchedRead, ReadQueue, ReadWaiter};
 use crate::database::{
-    errors::query::{QueryError, response_timeout_error},
-    expiry::visibility::{RowVisibility, visibility_of},
+    errors::query::{QueryError, is_database_read_only, response_timeout_error},
+    expiry::{
+        confirmation::ExpiryConfirmer,
+        visibility::{RowVisibility, visibility_of},
+    },
     limits::DATABASE_SMALL_VALUE_BYTES,
-    pool::retried,
-    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, NO_INLINE_VALUES, bigint},
-    shared::PostgresState,
+    pool::{ConnectionPool, retried},
+    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, NO_INLINE_VALUES, StoredRow, bigint},
+    store_clock::PostgresStoreClock,
 };
 
-/// Reads one key, combining the read with any concurrent ones.
-pub(crate) async fn read(
-    shared: &Arc<PostgresState>,
-    key: &Key,
-    projection: Projection,
-) -> Result<Option<Entry>, StoreError> {
-    let (reply, result) = oneshot::channel();
-    let needs_task = shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })?;
-    if needs_task {
-        tokio::spawn(ReadTask { shared: Arc::clone(shared), is_finished: false }.run());
-    }
-
-    // Each statement has its own timeout, but a queued read may have to wait for several
-    // statements.
-    let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
-    let read = match result {
-        Ok(Ok(read)) => read?,
-        Ok(Err(_)) => {
-            return Err(RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly"));
-        }
-        Err(_) => return Err(response_timeout_error()),
-    };
-
-    match (read, projection) {
-        (BatchedRead::Read(None), _) => Ok(None),
-        (BatchedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
-        (BatchedRead::Read(Some(entry)), Projection::Full) => {
-            Ok(Some(reserve_for_entry(&shared.budget, entry)?))
-        }
-        (BatchedRead::ReadIndividually { .. }, Projection::Header) => {
-            shared.read(key, projection).await
-        }
-        (BatchedRead::ReadIndividually { value_len }, Projection::Full) => {
-            let reservation = ValueReservation::reserve(&shared.budget, key, value_len)?;
-            let Some(mut entry) = shared.read(key, projection).await? else { return Ok(None) };
-            entry.value = entry.value.map(|value| reservation.attach(value));
-            Ok(Some(entry))
-        }
-    }
+pub(crate) struct KeyReader {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    confirmer: Arc<ExpiryConfirmer>,
+    budget: Budget,
+    queue: ReadQueue,
 }
 
-/// A task that serves queued reads until the queue is empty.
-struct ReadTask {
-    shared: Arc<PostgresState>,
-    is_finished: bool,
-}
-
-impl ReadTask {
-    async fn run(mut self) {
-        while !self.is_finished {
-            let group = self.shared.reads.take();
-            self.shared.read_group(group).await;
-            self.is_finished = !self.shared.reads.should_continue();
+impl KeyReader {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        confirmer: &Arc<ExpiryConfirmer>,
+        budget: &Budget,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            confirmer: Arc::clone(confirmer),
+            budget: budget.clone(),
+            queue: ReadQueue::default(),
         }
     }
-}
 
-impl Drop for ReadTask {
-    /// If the task has panicked, this prevents queued reads from waiting forever.
-    fn drop(&mut self) {
-        if !self.is_finished {
-            self.shared.reads.fail();
+    /// Reads one key, combining the read with any concurrent ones.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        let (reply, result) = oneshot::channel();
+        let needs_task = self.queue.add(ReadWaiter { key: key.clone(), projection, reply })?;
+        if needs_task {
+            tokio::spawn(ReadTask { reader: Arc::clone(self), is_finished: false }.run());
+        }
+
+        // Each statement has its own timeout, but a queued read may have to wait for several
+        // statements.
+        let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
+        let read = match result {
+            Ok(Ok(read)) => read?,
+            Ok(Err(_)) => {
+                return Err(
+                    RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly")
+                );
+            }
+            Err(_) => return Err(response_timeout_error()),
+        };
+
+        match (read, projection) {
+            (BatchedRead::Read(None), _) => Ok(None),
+            (BatchedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
+            (BatchedRead::Read(Some(entry)), Projection::Full) => {
+                Ok(Some(reserve_for_entry(&self.budget, entry)?))
+            }
+            (BatchedRead::ReadIndividually { .. }, Projection::Header) => {
+                self.read_individually(key, projection).await
+            }
+            (BatchedRead::ReadIndividually { value_len }, Projection::Full) => {
+                let reservation = ValueReservation::reserve(&self.budget, key, value_len)?;
+                let Some(mut entry) = self.read_individually(key, projection).await? else {
+                    return Ok(None);
+                };
+                entry.value = entry.value.map(|value| reservation.attach(value));
+                Ok(Some(entry))
+            }
         }
     }
-}
 
-impl PostgresState {
     async fn read_group(&self, group: Vec<ReadWaiter>) {
         match self.query_group(&group).await {
             Ok(results) => {
@@ -106,7 +112,7 @@ impl PostgresState {
             }
             Err(error)
                 if group.len() > 1
-                    && error.may_affect_only_some_keys(self.pool.is_distributed()) =>
+                    && error.may_affect_only_some_keys(self.pool.features().is_distributed()) =>
             {
                 // Read each key separately, so that one bad row or shard does not fail all reads.
                 let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
@@ -131,7 +137,7 @@ impl PostgresState {
             if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { NO_INLINE_VALUES };
         // `retried!` runs the query on a connection from the pool, which it names `pooled`.
         // `identity` leaves the error as a `QueryError`, which `read_group` needs to examine.
-        let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
+        let rows = retried!(self.pool, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
 
         let mut found = foldhash::HashMap::default();
         for row in &rows {
@@ -148,7 +154,7 @@ impl PostgresState {
     fn result_from_row(&self, waiter: &ReadWaiter, row: &Row) -> Result<BatchedRead, StoreError> {
         let stored = rows::stored(row)?;
         let header = stored.header;
-        let now = self.time.at(rows::column(row, ENTRY_CLOCK)?);
+        let now = self.clock.at(rows::column(row, ENTRY_CLOCK)?);
 
         let read_individually = BatchedRead::ReadIndividually { value_len: header.value_len };
         match visibility_of(&stored, now) {
@@ -172,4 +178,114 @@ impl PostgresState {
         };
         Ok(BatchedRead::Read(Some(entry)))
     }
+
+    /// Reads one key with its own statement.
+    pub(super) async fn read_individually(
+        &self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        let name = key.as_str();
+        let row = match projection {
+            Projection::Full => {
+                retried!(self.pool, pooled => pooled.query_opt(&pooled.statements.read, &[&name]))
+            }
+            Projection::Header => {
+                retried!(self.pool, pooled => pooled.query_opt(&pooled.statements.read_header, &[&name]))
+            }
+        }?;
+        let Some(row) = row else { return Ok(None) };
+
+        let stored = rows::stored(&row)?;
+        match visibility_of(&stored, self.clock.at(rows::column(&row, ENTRY_CLOCK)?)) {
+            RowVisibility::Live => {
+                let needs_value_for_type =
+                    projection == Projection::Header && rows::needs_value(&row, &stored.header)?;
+                if !needs_value_for_type {
+                    return Ok(Some(entry(key, &stored, &row, projection)?));
+                }
+
+                // The media type is only certain once the value has been checked (`json_tag.rs`).
+                let _reservation =
+                    ValueReservation::reserve(&self.budget, key, stored.header.value_len)?;
+                let full_entry = Box::pin(self.read_individually(key, Projection::Full)).await?;
+                Ok(full_entry.map(|entry| Entry { value: None, ..entry }))
+            }
+            RowVisibility::Missing => Ok(None),
+            RowVisibility::JustExpired => {
+                match self.read_with_share_lock(key, &stored, projection).await {
+                    // The database is read-only, so no new write can change the row. However, a
+                    // write that was in flight when the database became read-only may still become
+                    // visible later.
+                    Err(error) if is_database_read_only(&error) => Ok(None),
+                    read => read,
+                }
+            }
+        }
+    }
+
+    /// Reads a key after waiting for any writer that has locked it. If the entry is still expired
+    /// then, it is permanently missing.
+    async fn read_with_share_lock(
+        &self,
+        key: &Key,
+        expired: &StoredRow,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.confirmer.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
+
+        let row = self.pool.retry_lock_timeouts(|| self.query_with_share_lock(key)).await?;
+        let Some(row) = row else { return Ok(None) };
+
+        let stored = rows::stored(&row)?;
+        match visibility_of(&stored, self.clock.at(rows::column(&row, ENTRY_CLOCK)?)) {
+            RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
+            RowVisibility::Missing | RowVisibility::JustExpired => Ok(None),
+        }
+    }
+
+    async fn query_with_share_lock(&self, key: &Key) -> Result<Option<Row>, StoreError> {
+        let name = key.as_str();
+        retried!(self.pool, pooled => pooled.without_commit(
+            pooled.query_opt(&pooled.statements.read_shared, &[&name]),
+        ))
+    }
+}
+
+/// A task that serves queued reads until the queue is empty.
+struct ReadTask {
+    reader: Arc<KeyReader>,
+    is_finished: bool,
+}
+
+impl ReadTask {
+    async fn run(mut self) {
+        while !self.is_finished {
+            let group = self.reader.queue.take();
+            self.reader.read_group(group).await;
+            self.is_finished = !self.reader.queue.should_continue();
+        }
+    }
+}
+
+impl Drop for ReadTask {
+    /// If the task has panicked, this prevents queued reads from waiting forever.
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.reader.queue.fail();
+        }
+    }
+}
+
+fn entry(
+    key: &Key,
+    stored: &StoredRow,
+    row: &Row,
+    projection: Projection,
+) -> Result<Entry, StoreError> {
+    let value = match projection {
+        Projection::Full => Some(rows::value(row, ENTRY_VALUE, &stored.header)?),
+        Projection::Header => None,
+    };
+    rows::entry(row, key.clone(), stored.header, value)
 }

@@ -11,42 +11,55 @@ use tokio::{
     time::timeout,
 };
 
-use super::several_keys::ReadSource;
+use super::{
+    range::RangeReader,
+    several_keys::{MultiKeyReader, ReadSource},
+};
 use crate::database::{
     errors::query::QueryError,
     pool::{
+        ConnectionPool,
         connection::with_response_timeout,
         pooled_connection::{PooledConnection, roll_back},
         pooling_mode::TransactionKind,
     },
-    shared::PostgresState,
 };
 
-pub(crate) struct PostgresSnapshot {
-    shared: Arc<PostgresState>,
-    /// The connection on which the transaction is open. It is `None` only during `drop`, which
-    /// moves it to the task that rolls back.
-    connection: Mutex<Option<PooledConnection>>,
-    runtime: Handle,
-    _permit: OwnedSemaphorePermit,
+/// Begins snapshots, which may together hold half of the connections.
+pub(crate) struct Snapshots {
+    pool: Arc<ConnectionPool>,
+    multi_key_reader: Arc<MultiKeyReader>,
+    range_reader: Arc<RangeReader>,
+    permits: Arc<Semaphore>,
 }
 
-impl PostgresSnapshot {
+impl Snapshots {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        multi_key_reader: &Arc<MultiKeyReader>,
+        range_reader: &Arc<RangeReader>,
+    ) -> Self {
+        let snapshots_max = (pool.capacity() / 2).max(1);
+        Self {
+            pool: Arc::clone(pool),
+            multi_key_reader: Arc::clone(multi_key_reader),
+            range_reader: Arc::clone(range_reader),
+            permits: Arc::new(Semaphore::new(snapshots_max)),
+        }
+    }
+
     /// Returns `None` for a sharded table, whose shards have no common snapshot.
-    pub(crate) async fn begin(
-        shared: &Arc<PostgresState>,
-        permits: &Arc<Semaphore>,
-    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        if shared.pool.is_distributed() {
+    pub(crate) async fn begin(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        if self.pool.features().is_distributed() {
             return Ok(None);
         }
 
-        let wait = shared.pool.time_limits.queue_wait;
-        let Ok(Ok(permit)) = timeout(wait, Arc::clone(permits).acquire_owned()).await else {
+        let wait = self.pool.time_limits().queue_wait;
+        let Ok(Ok(permit)) = timeout(wait, Arc::clone(&self.permits).acquire_owned()).await else {
             return Err(RejectionReason::ReadQueueFull.into());
         };
 
-        let mut pooled = shared.pool.get().await?;
+        let mut pooled = self.pool.get().await?;
         // Mark the connection before BEGIN is sent. If this future is dropped while it waits for
         // the response, the connection is then closed instead of being reused with an open
         // transaction.
@@ -55,13 +68,24 @@ impl PostgresSnapshot {
             with_response_timeout(pooled.begin_transaction(TransactionKind::Snapshot)).await;
         pooled.check_result(result).map_err(QueryError::into_store_error)?;
 
-        Ok(Some(Arc::new(Self {
-            shared: Arc::clone(shared),
+        Ok(Some(Arc::new(PostgresSnapshot {
+            multi_key_reader: Arc::clone(&self.multi_key_reader),
+            range_reader: Arc::clone(&self.range_reader),
             connection: Mutex::new(Some(pooled)),
             runtime: Handle::current(),
             _permit: permit,
         })))
     }
+}
+
+struct PostgresSnapshot {
+    multi_key_reader: Arc<MultiKeyReader>,
+    range_reader: Arc<RangeReader>,
+    /// The connection on which the transaction is open. It is `None` only during `drop`, which
+    /// moves it to the task that rolls back.
+    connection: Mutex<Option<PooledConnection>>,
+    runtime: Handle,
+    _permit: OwnedSemaphorePermit,
 }
 
 #[async_trait]
@@ -72,13 +96,13 @@ impl StoreSnapshot for PostgresSnapshot {
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let mut connection = self.connection.lock().await;
         let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
-        self.shared.read_many(keys, keys.len(), ReadSource::Snapshot(pooled)).await
+        self.multi_key_reader.read(keys, keys.len(), ReadSource::Snapshot(pooled)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
         let mut connection = self.connection.lock().await;
         let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
-        self.shared.read_range_in(pooled, scan).await.map_err(QueryError::into_store_error)
+        self.range_reader.read_in_snapshot(pooled, scan).await.map_err(QueryError::into_store_error)
     }
 }
 

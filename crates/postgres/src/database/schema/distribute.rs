@@ -21,7 +21,6 @@ use crate::database::{
     connect::target::EstablishedConnection,
     errors::{classify::describe_error, connect::open_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
-    schema,
     statements::qualifier::SchemaQualifier,
 };
 

@@ -5,10 +5,10 @@
 //! request, because nodes of earlier versions may still be using an existing store.
 
 mod change;
-pub(crate) mod distribute;
-pub(crate) mod feed_switch;
+pub(super) mod distribute;
+pub(super) mod feed_switch;
 mod migration_runner;
-pub(crate) mod table_lock;
+pub(super) mod table_lock;
 
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 //! The types are queried once. Table names are qualified with their schema in this mode, because
 //! another client such as `pg_dump` may have left a different `search_path` on the server process.
 
-pub(crate) mod qualifier;
-pub(crate) mod row_security;
+pub(super) mod qualifier;
+pub(super) mod row_security;
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -24,19 +24,22 @@ pub(super) enum SqlQuery {
     Unprepared(Cow<'static, str>, Vec<Type>),
 }
 
-/// Defines `Statements`, with one field for each name. The text comes from `sql/<name>.sql`.
-///
-/// For the name `read`, the field is `read: SqlQuery`. `prepare` fills it with the prepared
-/// statement and the text of `sql/read.sql`. `to_unprepared` keeps the statement's parameter types
-/// and passes the text through `unprepared_text`.
+/// The text of the file `sql/<name>.sql`.
+macro_rules! sql_file {
+    ($name:ident) => {
+        include_str!(concat!("../sql/", stringify!($name), ".sql"))
+    };
+}
+
+/// Defines `Statements`, with one field for each name. For example, the field `read` is the statement
+/// in `sql/read.sql`.
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {
             pub(super) schema: SchemaQualifier,
-/// Whether each unprepared `SELECT` is wrapped in a *guard*, which makes the query fail
-/// if row-level security applies (`row_security.rs`).
+            /// Whether each unprepared `SELECT` is [`guarded`] against row-level security.
             pub(super) has_guards: bool,
-            $(pub(super) $name: SqlQuery),+
+            $(pub(super) $name: SqlQuery,)+
         }
 
         impl Statements {
@@ -44,30 +47,59 @@ macro_rules! statements {
             pub(super) async fn prepare(client: &Client) -> Result<Self, Error> {
                 // Box the futures, because together they overflow the stack in unoptimized builds.
                 let ($($name),+) = tokio::try_join!(
-                    $(Box::pin(client.prepare(include_str!(concat!("../sql/", stringify!($name), ".sql"))))),+
+                    $(Box::pin(client.prepare(sql_file!($name)))),+
                 )?;
-                Ok(Self { schema: SchemaQualifier::default(), has_guards: false, $($name: SqlQuery::Prepared($name, include_str!(concat!("../sql/", stringify!($name), ".sql")))),+ })
+
+                Ok(Self {
+                    schema: SchemaQualifier::default(),
+                    has_guards: false,
+                    $($name: SqlQuery::Prepared($name, sql_file!($name)),)+
+                })
             }
 
-            /// Converts the statements into a form that is sent in full each time.
+            /// Converts the statements into a form that is sent in full each time. Each one keeps
+            /// the types of its parameters.
             pub(super) fn to_unprepared(&self, schema: SchemaQualifier, has_guards: bool) -> Self {
-                Self { $($name: self.$name.to_unprepared(unprepared_text(include_str!(concat!("../sql/", stringify!($name), ".sql")), &schema, has_guards))),+, has_guards, schema }
+                $(
+                    let text = unprepared_text(sql_file!($name), &schema, has_guards);
+                    let $name = self.$name.to_unprepared(text);
+                )+
+
+                Self { schema, has_guards, $($name,)+ }
             }
         }
     };
 }
 
 statements! {
-    read, read_small, read_header, read_shared, page_ascending, page_descending, page_values,
-    page_values_at, page_values_in_shards, confirm,
-    headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock, upsert,
-    upsert_autocommit, upsert_idempotency,
+    // Reads
+    read, read_small, read_header, read_shared,
+    page_ascending, page_descending, page_values, page_values_at, page_values_in_shards,
+    confirm,
+
+    // Writes
+    headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock,
+    upsert, upsert_autocommit, upsert_idempotency,
+
+    // The change feed
     feed_advance, feed_commits, feed_changes, feed_values, feed_insert, feed_trim, feed_age,
-    fence_lock, fence_read, fence_nodes, fence_heartbeat, fence_close, fence_open, fence_remove,
-    fence_leave,
+
+    // The cache's fence
+    fence_lock, fence_read, fence_nodes,
+    fence_heartbeat, fence_close, fence_open, fence_remove, fence_leave,
+
+    // Expiry
     first_expiry, mark_reclaimed, reclaim, expired_rows, write_tombstones, remove,
-    remove_idempotency, idempotency_cutoff, save_time, table_bytes, lacks_standby,
-    last_revision, advance_revision, record_incarnation, skip_revisions, has_field_ttls,
+    remove_idempotency, idempotency_cutoff, save_time,
+
+    // Statistics
+    table_bytes, lacks_standby,
+
+    // The revision sequence
+    last_revision, advance_revision, record_incarnation, skip_revisions,
+
+    // Optional features
+    has_field_ttls,
 }
 
 impl Statements {

@@ -10,7 +10,7 @@ use std::sync::{
 use kvstore_storage::metrics::CommitterMetrics;
 
 #[derive(Default)]
-pub(crate) struct WriteClaim(AtomicU8);
+pub(super) struct WriteClaim(AtomicU8);
 
 const QUEUED: u8 = 0;
 const TAKEN: u8 = 1;
@@ -18,20 +18,20 @@ const WITHDRAWN: u8 = 2;
 
 impl WriteClaim {
     /// Takes the batch for writing. Returns `false` if it has been withdrawn.
-    pub(crate) fn take(&self) -> bool {
+    pub(super) fn take(&self) -> bool {
         self.change_to(TAKEN)
     }
 
     /// Withdraws the batch. Returns `false` if it has already been taken.
-    pub(crate) fn withdraw(&self) -> bool {
+    pub(super) fn withdraw(&self) -> bool {
         self.change_to(WITHDRAWN)
     }
 
-    pub(crate) fn is_taken(&self) -> bool {
+    pub(super) fn is_taken(&self) -> bool {
         self.0.load(Ordering::Acquire) == TAKEN
     }
 
-    pub(crate) fn is_withdrawn(&self) -> bool {
+    pub(super) fn is_withdrawn(&self) -> bool {
         self.0.load(Ordering::Acquire) == WITHDRAWN
     }
 
@@ -41,9 +41,9 @@ impl WriteClaim {
 }
 
 /// Withdraws a batch if its caller stops waiting while it is still queued.
-pub(crate) struct WithdrawOnDrop<'a> {
-    pub(crate) claim: Arc<WriteClaim>,
-    pub(crate) metrics: &'a CommitterMetrics,
+pub(super) struct WithdrawOnDrop<'a> {
+    pub(super) claim: Arc<WriteClaim>,
+    pub(super) metrics: &'a CommitterMetrics,
 }
 
 impl Drop for WithdrawOnDrop<'_> {

@@ -14,19 +14,18 @@ use tokio::{
 };
 
 use super::{
-    group,
+    group::GroupWriter,
     holds::{CommitHolds, HoldRelease, attach_hold},
-    queued_batch::QueuedBatch,
+    queue::QueuedBatch,
     scheduler::{RunningGroup, WriteScheduler},
 };
-use crate::database::shared::PostgresState;
 
 /// The interval at which batches that their callers have withdrawn are removed from the queue.
 const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct WriteQueueWorker {
-    shared: Arc<PostgresState>,
-    jobs: mpsc::UnboundedReceiver<QueuedBatch>,
+pub(super) struct GroupDispatcher {
+    writer: Arc<GroupWriter>,
+    batches: mpsc::UnboundedReceiver<QueuedBatch>,
     scheduler: WriteScheduler<QueuedBatch>,
     /// One task for each group in flight.
     group_tasks: JoinSet<FinishedGroup>,
@@ -40,16 +39,18 @@ struct FinishedGroup {
     hold: Option<HoldRelease>,
 }
 
-impl WriteQueueWorker {
-    pub(crate) fn new(
-        shared: Arc<PostgresState>,
-        jobs: mpsc::UnboundedReceiver<QueuedBatch>,
+impl GroupDispatcher {
+    /// `connections` is the capacity of the pool.
+    pub(super) fn new(
+        writer: GroupWriter,
+        connections: usize,
+        batches: mpsc::UnboundedReceiver<QueuedBatch>,
         metrics: CommitterMetrics,
     ) -> Self {
         Self {
-            scheduler: WriteScheduler::new(shared.pool.capacity()),
-            shared,
-            jobs,
+            scheduler: WriteScheduler::new(connections),
+            writer: Arc::new(writer),
+            batches,
             group_tasks: JoinSet::new(),
             groups_by_task: HashMap::new(),
             holds: CommitHolds::default(),
@@ -58,7 +59,7 @@ impl WriteQueueWorker {
     }
 
     /// Runs until `stopped` has closed and all batches have finished.
-    pub(crate) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
         let mut is_stopped = false;
         let mut sweep_timer = interval(WITHDRAWN_SWEEP_INTERVAL);
         sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -73,11 +74,11 @@ impl WriteQueueWorker {
                 Some(finished) = self.group_tasks.join_next_with_id() => self.finish_group(finished),
                 Some(()) = self.holds.next_end() => {}
                 // A closed and empty channel is always ready, which would make this loop spin.
-                received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
+                received = self.batches.recv(), if !self.batches.is_closed() || !self.batches.is_empty() => {
                     if let Some(queued) = received {
                         self.receive(queued);
                     }
-                    while let Ok(queued) = self.jobs.try_recv() {
+                    while let Ok(queued) = self.batches.try_recv() {
                         self.receive(queued);
                     }
                 }
@@ -86,7 +87,7 @@ impl WriteQueueWorker {
                 _ = sweep_timer.tick(), if !self.scheduler.is_empty() => self.scheduler.remove_withdrawn(),
                 _ = &mut stopped, if !is_stopped => {
                     is_stopped = true;
-                    self.jobs.close();
+                    self.batches.close();
                 }
             }
         }
@@ -105,11 +106,11 @@ impl WriteQueueWorker {
     fn spawn_group(&mut self, group: Vec<QueuedBatch>) -> Id {
         let hold = attach_hold(&group);
         let group = group.into_iter().map(|queued| queued.write).collect();
-        let shared = Arc::clone(&self.shared);
+        let writer = Arc::clone(&self.writer);
 
         let task = self.group_tasks.spawn(async move {
             let started = Instant::now();
-            group::write(&shared, group).await;
+            writer.write(group).await;
             FinishedGroup { commit_time: started.elapsed(), hold }
         });
         task.id()
@@ -120,7 +121,7 @@ impl WriteQueueWorker {
         self.scheduler.is_empty()
             && self.group_tasks.is_empty()
             && !self.holds.has_postponed()
-            && self.jobs.is_empty()
+            && self.batches.is_empty()
     }
 
     /// Starts a finished group's hold, if it has one, and releases the group's keys.

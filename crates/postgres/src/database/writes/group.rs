@@ -22,16 +22,19 @@ use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
 use super::{
+    commit::Committer,
     plan::{BatchDecision, CommitPlan},
-    snapshot_request::LockMode,
+    snapshot::{LockMode, SnapshotReader},
 };
 use crate::{
     boot_instant::BootInstant,
     database::{
+        config::PostgresConfig,
         errors::query::AttemptFailure,
         limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
-        pool::pooled_connection::roll_back,
-        shared::PostgresState,
+        pool::{ConnectionPool, pooled_connection::roll_back},
+        revisions::RevisionSequence,
+        store_clock::PostgresStoreClock,
     },
 };
 
@@ -39,13 +42,13 @@ pub(super) type BatchResult = Result<Outcome, StoreError>;
 
 /// A batch in a commit group, with the channel for its result.
 pub(super) struct GroupedBatch {
-    pub(crate) batch: Arc<WriteBatch>,
-    pub(crate) reply: oneshot::Sender<BatchResult>,
+    pub(super) batch: Arc<WriteBatch>,
+    pub(super) reply: oneshot::Sender<BatchResult>,
     /// The batch must not be written after this time, because by then its caller and the other
     /// nodes may assume that it can no longer take effect.
-    pub(crate) deadline: BootInstant,
+    pub(super) deadline: BootInstant,
     /// The guard that keeps the cache consistent during the write, if there is a cache.
-    pub(crate) guard: Option<Box<dyn CacheWriteGuard>>,
+    pub(super) guard: Option<Box<dyn CacheWriteGuard>>,
 }
 
 impl GroupedBatch {
@@ -75,32 +78,155 @@ impl GroupedBatch {
     }
 }
 
-pub(crate) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
-    let mut remaining = group;
-    while !remaining.is_empty() {
-        remaining = write_round(shared, remaining).await;
-    }
+/// Writes commit groups. All groups in flight share it.
+pub(crate) struct GroupWriter {
+    pool: Arc<ConnectionPool>,
+    revisions: Arc<RevisionSequence>,
+    snapshot_reader: SnapshotReader,
+    committer: Committer,
 }
 
-/// Writes a group and returns the batches that were deferred to the next round. Each round
-/// completes at least the first batch.
-async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
-    let is_single = group.len() == 1;
-    let attempts_max =
-        if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
+impl GroupWriter {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        revisions: &Arc<RevisionSequence>,
+        config: &PostgresConfig,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            revisions: Arc::clone(revisions),
+            snapshot_reader: SnapshotReader::new(
+                pool,
+                clock,
+                revisions,
+                &config.budget,
+                config.arrival_max,
+            ),
+            committer: Committer::new(pool, clock),
+        }
+    }
 
-    match attempt_repeatedly(shared, &mut group, attempts_max).await {
-        RoundOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
-        RoundOutcome::NoBatchLeft => {}
-        RoundOutcome::Failed(error) => fail_all(group, &error),
-        RoundOutcome::GaveUp(error) if is_single => fail_all(group, &error),
-        RoundOutcome::GaveUp(_) => {
-            for pending in group {
-                Box::pin(write(shared, vec![pending])).await;
+    pub(crate) async fn write(&self, group: Vec<GroupedBatch>) {
+        let mut remaining = group;
+        while !remaining.is_empty() {
+            remaining = self.write_round(remaining).await;
+        }
+    }
+
+    /// Writes a group and returns the batches that were deferred to the next round. Each round
+    /// completes at least the first batch.
+    async fn write_round(&self, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+        let is_single = group.len() == 1;
+        let attempts_max =
+            if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
+
+        match self.attempt_repeatedly(&mut group, attempts_max).await {
+            RoundOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
+            RoundOutcome::NoBatchLeft => {}
+            RoundOutcome::Failed(error) => fail_all(group, &error),
+            RoundOutcome::GaveUp(error) if is_single => fail_all(group, &error),
+            RoundOutcome::GaveUp(_) => {
+                for pending in group {
+                    Box::pin(self.write(vec![pending])).await;
+                }
+            }
+        }
+        Vec::new()
+    }
+
+    async fn attempt_repeatedly(
+        &self,
+        group: &mut Vec<GroupedBatch>,
+        attempts_max: u32,
+    ) -> RoundOutcome {
+        let mut failed_attempts = 0;
+        loop {
+            *group = self.still_writable(std::mem::take(group));
+            if group.is_empty() {
+                return RoundOutcome::NoBatchLeft;
+            }
+
+            let error = match self.attempt(group, lock_mode(failed_attempts)).await {
+                Ok(decisions) => return RoundOutcome::Committed(decisions),
+                Err(AttemptFailure::Final(error)) => return RoundOutcome::Failed(error),
+                Err(AttemptFailure::Retryable(error)) => error,
+                // After a restart of a Citus worker, the first statement on each connection fails.
+                Err(AttemptFailure::BatchSpecific(error))
+                    if failed_attempts == 0 && is_unavailable(&error) =>
+                {
+                    error
+                }
+                Err(AttemptFailure::BatchSpecific(error)) => return RoundOutcome::GaveUp(error),
+            };
+
+            failed_attempts += 1;
+            if failed_attempts == attempts_max {
+                return RoundOutcome::GaveUp(error);
             }
         }
     }
-    Vec::new()
+
+    /// Returns the batches that may still be written, and fails the others as not applied. A write must
+    /// not take effect long after its caller received an unknown outcome, because the caller may have
+    /// read the key and moved on.
+    fn still_writable(&self, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+        let server = self.pool.server();
+        let (still_writable, unwritable): (Vec<_>, Vec<_>) =
+            group.into_iter().partition(|pending| pending.is_writable(server));
+        let (abandoned, with_invalid_guard): (Vec<_>, Vec<_>) =
+            unwritable.into_iter().partition(GroupedBatch::is_abandoned);
+
+        fail_all(abandoned, &too_late());
+        fail_all(
+            with_invalid_guard,
+            &RejectionReason::DatabaseUnavailable.caused_by(
+                "the database was restarted or failed over before the write was performed",
+            ),
+        );
+
+        still_writable
+    }
+
+    /// Makes one attempt to write a group. Returns the decision for each batch.
+    async fn attempt(
+        &self,
+        group: &[GroupedBatch],
+        lock_mode: LockMode,
+    ) -> Result<Vec<BatchDecision>, AttemptFailure> {
+        let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
+        let (pooled, snapshot) = self.snapshot_reader.read(&batches, lock_mode).await?;
+
+        // Reading the snapshot took time and may have reached a new server. The next attempt drops the
+        // batches that may no longer be written.
+        if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
+            if pooled.in_transaction() {
+                roll_back(pooled).await;
+            }
+            return Err(AttemptFailure::Retryable(too_late()));
+        }
+
+        let item_count: usize = batches.iter().map(|batch| batch.items().len()).sum();
+        let is_long = item_count >= long_work::ITEMS_MIN;
+        let plan =
+            long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) })
+                .await;
+
+        if !plan.is_empty() {
+            // From here on, the cache must assume that the writes may take effect.
+            for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
+                guard.begin();
+            }
+            self.committer.commit(pooled, &plan, &snapshot).await?;
+        } else if pooled.in_transaction() {
+            roll_back(pooled).await;
+        }
+
+        if let Some(applied) = plan.highest_revision {
+            self.revisions.record_applied(applied);
+        }
+        Ok(plan.outcomes)
+    }
 }
 
 enum RoundOutcome {
@@ -113,60 +239,8 @@ enum RoundOutcome {
     GaveUp(StoreError),
 }
 
-async fn attempt_repeatedly(
-    shared: &PostgresState,
-    group: &mut Vec<GroupedBatch>,
-    attempts_max: u32,
-) -> RoundOutcome {
-    let mut failed_attempts = 0;
-    loop {
-        *group = still_writable(shared, std::mem::take(group));
-        if group.is_empty() {
-            return RoundOutcome::NoBatchLeft;
-        }
-
-        let error = match attempt(shared, group, lock_mode(failed_attempts)).await {
-            Ok(decisions) => return RoundOutcome::Committed(decisions),
-            Err(AttemptFailure::Final(error)) => return RoundOutcome::Failed(error),
-            Err(AttemptFailure::Retryable(error)) => error,
-            // After a restart of a Citus worker, the first statement on each connection fails.
-            Err(AttemptFailure::BatchSpecific(error))
-                if failed_attempts == 0 && is_unavailable(&error) =>
-            {
-                error
-            }
-            Err(AttemptFailure::BatchSpecific(error)) => return RoundOutcome::GaveUp(error),
-        };
-
-        failed_attempts += 1;
-        if failed_attempts == attempts_max {
-            return RoundOutcome::GaveUp(error);
-        }
-    }
-}
-
 fn is_unavailable(error: &StoreError) -> bool {
     error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable)
-}
-
-/// Returns the batches that may still be written, and fails the others as not applied. A write must
-/// not take effect long after its caller received an unknown outcome, because the caller may have
-/// read the key and moved on.
-fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
-    let server = shared.server();
-    let (still_writable, unwritable): (Vec<_>, Vec<_>) =
-        group.into_iter().partition(|pending| pending.is_writable(server));
-    let (abandoned, with_invalid_guard): (Vec<_>, Vec<_>) =
-        unwritable.into_iter().partition(GroupedBatch::is_abandoned);
-
-    fail_all(abandoned, &too_late());
-    fail_all(
-        with_invalid_guard,
-        &RejectionReason::DatabaseUnavailable
-            .caused_by("the database was restarted or failed over before the write was performed"),
-    );
-
-    still_writable
 }
 
 fn too_late() -> StoreError {
@@ -177,45 +251,6 @@ fn too_late() -> StoreError {
 /// forever to a node with a shorter round-trip time.
 const fn lock_mode(failed_attempts: u32) -> LockMode {
     if failed_attempts >= DATABASE_ATTEMPTS_MAX { LockMode::Rows } else { LockMode::Optimistic }
-}
-
-/// Makes one attempt to write a group. Returns the decision for each batch.
-async fn attempt(
-    shared: &PostgresState,
-    group: &[GroupedBatch],
-    lock_mode: LockMode,
-) -> Result<Vec<BatchDecision>, AttemptFailure> {
-    let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
-    let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
-
-    // Reading the snapshot took time and may have reached a new server. The next attempt drops the
-    // batches that may no longer be written.
-    if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
-        if pooled.in_transaction() {
-            roll_back(pooled).await;
-        }
-        return Err(AttemptFailure::Retryable(too_late()));
-    }
-
-    let item_count: usize = batches.iter().map(|batch| batch.items().len()).sum();
-    let is_long = item_count >= long_work::ITEMS_MIN;
-    let plan =
-        long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
-
-    if !plan.is_empty() {
-        // From here on, the cache must assume that the writes may take effect.
-        for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
-            guard.begin();
-        }
-        shared.commit(pooled, &plan, &snapshot).await?;
-    } else if pooled.in_transaction() {
-        roll_back(pooled).await;
-    }
-
-    if let Some(applied) = plan.highest_revision {
-        shared.record_applied(applied);
-    }
-    Ok(plan.outcomes)
 }
 
 /// Completes the batches that have an outcome, and returns the deferred ones.

@@ -14,7 +14,7 @@ use kvstore_storage::hold_time;
 use kvstore_types::CommitHold;
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
-use super::queued_batch::QueuedBatch;
+use super::queue::QueuedBatch;
 
 /// A channel that closes when the callers of a group have released its hold.
 pub(super) type HoldRelease = oneshot::Receiver<()>;
@@ -28,7 +28,7 @@ pub(super) struct CommitHolds {
 
 impl CommitHolds {
     /// Starts the hold of a group that has finished.
-    pub(crate) fn start(&mut self, release: HoldRelease, commit_time: Duration) {
+    pub(super) fn start(&mut self, release: HoldRelease, commit_time: Duration) {
         let released = timeout(hold_time(commit_time), release);
         self.tasks.spawn(async { drop(released.await) });
     }

@@ -13,7 +13,7 @@ use crate::{
 
 /// Rows in columnar form, with one array per statement parameter.
 pub(super) struct RowArrays<'a> {
-    pub(crate) keys: Vec<&'a str>,
+    pub(super) keys: Vec<&'a str>,
     values: Vec<Option<&'a [u8]>>,
     /// The value length, version, revision, prior revision, creation time and update time, in the
     /// order of the statements' parameters. The *prior* revision is that of the row being replaced,
@@ -32,7 +32,7 @@ impl<'a> RowArrays<'a> {
         chunks.map(|rows| Self::build(rows, latest_arrival)).collect()
     }
 
-    pub(crate) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
+    pub(super) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
         Self {
             keys: column(rows, |row| row.key.as_str()),
             values: column(rows, |row| row.value.map(|value| &value.bytes[..])),
@@ -71,7 +71,7 @@ impl<'a> RowArrays<'a> {
         parameters
     }
 
-    pub(crate) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {
+    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {
         let [value_len, version, revision, prior, created, updated] = &self.integer_columns;
         [
             &self.keys,
@@ -96,7 +96,7 @@ fn column<'a, T>(rows: &'a [FinalRow<'a>], field: impl Fn(&'a FinalRow<'a>) -> T
 
 /// Idempotency records in columnar form, with one array per statement parameter.
 pub(super) struct RecordArrays<'a> {
-    pub(crate) keys: Vec<&'a str>,
+    pub(super) keys: Vec<&'a str>,
     records: Vec<Vec<u8>>,
     stamps: Vec<i64>,
     /// The timestamp of each record being replaced, or the epoch if there is none.
@@ -104,7 +104,7 @@ pub(super) struct RecordArrays<'a> {
 }
 
 impl<'a> RecordArrays<'a> {
-    pub(crate) fn build(records: &[&'a FinalRecord<'a>]) -> Self {
+    pub(super) fn build(records: &[&'a FinalRecord<'a>]) -> Self {
         Self {
             keys: records.iter().map(|record| record.key.as_str()).collect(),
             records: records.iter().map(|record| record.record.encode()).collect(),
@@ -113,7 +113,7 @@ impl<'a> RecordArrays<'a> {
         }
     }
 
-    pub(crate) fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
+    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
         [&self.keys, &self.records, &self.stamps, &self.prior_stamps]
     }
 }

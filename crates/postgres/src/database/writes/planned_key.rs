@@ -18,11 +18,11 @@ pub(super) const NO_REVISION: Revision = Revision(0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FinalRow<'a> {
-    pub(crate) key: &'a Key,
+    pub(super) key: &'a Key,
     /// `None` for a tombstone, or for a row that a batch only checked. A checked row is written
     /// with its existing header, and its stored value is left unchanged.
-    pub(crate) value: Option<&'a Value>,
-    pub(crate) header: Header,
+    pub(super) value: Option<&'a Value>,
+    pub(super) header: Header,
     /// The revision of the row being replaced, or 0 if there is none.
     pub(super) prior: Revision,
 }
@@ -48,8 +48,8 @@ pub(super) struct PlannedKey {
 /// The revision and the timestamp of one batch.
 #[derive(Clone, Copy)]
 pub(super) struct BatchVersion {
-    pub(crate) revision: Revision,
-    pub(crate) stamp: Timestamp,
+    pub(super) revision: Revision,
+    pub(super) stamp: Timestamp,
 }
 
 /// A change that a later batch of the same group has overwritten.
@@ -59,13 +59,13 @@ pub(super) struct OverwrittenChange {
 }
 
 impl OverwrittenChange {
-    pub(crate) const fn row<'a>(&'a self, key: &'a Key) -> FinalRow<'a> {
+    pub(super) const fn row<'a>(&'a self, key: &'a Key) -> FinalRow<'a> {
         FinalRow { key, value: self.value.as_ref(), header: self.header, prior: NO_REVISION }
     }
 }
 
 impl PlannedKey {
-    pub(crate) fn new(stored: Option<StoredRow>) -> Self {
+    pub(super) fn new(stored: Option<StoredRow>) -> Self {
         let header = stored.map(|stored| stored.header);
         Self {
             stored,
@@ -78,7 +78,7 @@ impl PlannedKey {
         }
     }
 
-    pub(crate) const fn current(&self) -> Option<Header> {
+    pub(super) const fn current(&self) -> Option<Header> {
         self.current
     }
 
@@ -86,7 +86,7 @@ impl PlannedKey {
         self.value.as_ref()
     }
 
-    pub(crate) const fn stamp(&self) -> Timestamp {
+    pub(super) const fn stamp(&self) -> Timestamp {
         self.stamp
     }
 

@@ -20,7 +20,7 @@ use kvstore_storage::{
 use kvstore_types::WriteBatch;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::JoinHandle,
     time::{sleep, timeout},
 };
@@ -28,45 +28,62 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     claim::{WithdrawOnDrop, WriteClaim},
-    dispatcher::WriteQueueWorker,
-    group::{BatchResult, GroupedBatch},
-    queued_batch::QueuedBatch,
+    dispatcher::GroupDispatcher,
+    group::{BatchResult, GroupWriter, GroupedBatch},
+    scheduler::QueuedWrite,
 };
 use crate::{
     boot_instant::BootInstant,
-    database::{limits::DATABASE_CLOSE_MS_MAX, shared::PostgresState},
+    database::{limits::DATABASE_CLOSE_MS_MAX, pool::ConnectionPool},
 };
 
+/// A batch on its way from the queue to a commit group.
+pub(super) struct QueuedBatch {
+    pub(super) write: GroupedBatch,
+    pub(super) claim: Arc<WriteClaim>,
+    pub(super) _permit: OwnedSemaphorePermit,
+}
+
+impl QueuedWrite for QueuedBatch {
+    fn batch(&self) -> &Arc<WriteBatch> {
+        &self.write.batch
+    }
+
+    fn claim(&self) -> &WriteClaim {
+        &self.claim
+    }
+}
+
 pub(crate) struct WriteQueue {
-    jobs: mpsc::UnboundedSender<QueuedBatch>,
+    batches: mpsc::UnboundedSender<QueuedBatch>,
     /// One permit for each batch that may be queued.
     permits: Arc<Semaphore>,
     is_stopping: AtomicBool,
     /// Makes the callers withdraw their queued batches.
     rejecting: CancellationToken,
-    /// Dropping this sender tells the worker to exit once its batches have finished.
+    /// Dropping this sender tells the dispatcher to exit once its batches have finished.
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    worker: tokio::sync::Mutex<Option<JoinHandle<()>>>,
+    dispatcher: tokio::sync::Mutex<Option<JoinHandle<()>>>,
     write_max: Duration,
     queue_wait: Duration,
     metrics: CommitterMetrics,
 }
 
 impl WriteQueue {
-    pub(crate) fn start(shared: Arc<PostgresState>, write_max: Duration) -> Self {
-        let (jobs, received) = mpsc::unbounded_channel();
+    pub(crate) fn start(writer: GroupWriter, pool: &ConnectionPool, write_max: Duration) -> Self {
+        let (batches, received) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
-        let queue_wait = shared.pool.time_limits.queue_wait;
-        let worker = WriteQueueWorker::new(shared, received, metrics.clone());
+        let queue_wait = pool.time_limits().queue_wait;
+        let dispatcher = GroupDispatcher::new(writer, pool.capacity(), received, metrics.clone());
 
         Self {
-            jobs,
+            batches,
             permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
             is_stopping: AtomicBool::new(false),
             rejecting: CancellationToken::new(),
             stop: Mutex::new(Some(stop)),
-            worker: tokio::sync::Mutex::new(Some(tokio::spawn(worker.run(stopped)))),
+            dispatcher: tokio::sync::Mutex::new(Some(tokio::spawn(dispatcher.run(stopped)))),
             write_max,
             queue_wait,
             metrics,
@@ -100,7 +117,7 @@ impl WriteQueue {
             _permit: permit,
         };
 
-        self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
+        self.batches.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
 
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
@@ -126,9 +143,9 @@ impl WriteQueue {
         self.is_stopping.store(true, Ordering::Release);
         drop(self.stop.lock().take());
 
-        let Some(worker) = self.worker.lock().await.take() else { return };
-        let abort = worker.abort_handle();
-        match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
+        let Some(dispatcher) = self.dispatcher.lock().await.take() else { return };
+        let abort = dispatcher.abort_handle();
+        match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), dispatcher).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => tracing::error!("the write queue task panicked"),
             // This node's graceful shutdown has already reported an unknown outcome to the callers,

@@ -13,7 +13,11 @@
 //! revisions, but no client has seen those revisions. Such a store therefore accepts a restore that
 //! expects revision 0, as a new store does.
 
-use std::{collections::HashMap, sync::LazyLock};
+use std::{
+    collections::HashMap,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
 use kvstore_types::{
@@ -21,20 +25,22 @@ use kvstore_types::{
 };
 use tokio_postgres::{Error, Row, types::ToSql};
 
-use super::{commit_outcome::commit_transaction, parameters::RowArrays, planned_key::FinalRow};
+use super::{commit::commit_transaction, parameters::RowArrays, planned_key::FinalRow};
 use crate::{
     boot_instant::BootInstant,
     database::{
         errors::query::{AttemptFailure, QueryError, is_contention},
         limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
         pool::{
+            ConnectionPool,
             connection::{DatabaseConnection, with_response_timeout},
             pooled_connection::PooledConnection,
             pooling_mode::TransactionKind,
         },
+        revisions::RevisionSequence,
         rows::{self, CLOCK_MICROS, CLOCK_SERVER, StoredRow, bigint, micros},
         schema::table_lock::{LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT},
-        shared::PostgresState,
+        store_clock::PostgresStoreClock,
     },
 };
 
@@ -49,7 +55,29 @@ static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-impl PostgresState {
+pub(crate) struct Restorer {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    revisions: Arc<RevisionSequence>,
+    /// The maximum time between reading a write's snapshot and the write's arrival at the database.
+    arrival_max: Duration,
+}
+
+impl Restorer {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        revisions: &Arc<RevisionSequence>,
+        arrival_max: Duration,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            revisions: Arc::clone(revisions),
+            arrival_max,
+        }
+    }
+
     /// Restores a batch. Nothing is written after `until`, because by then the other nodes may
     /// assume that this node can no longer write. If a Redis cache is in front of the store,
     /// `guard` keeps the batch's keys out of that cache during the restore.
@@ -107,13 +135,13 @@ impl PostgresState {
         write_rows(&mut pooled, &rows, state.latest_arrival, evaluation.revision).await?;
         commit_transaction(pooled).await?;
 
-        self.record_applied(evaluation.revision);
+        self.revisions.record_applied(evaluation.revision);
         Ok(evaluation.outcome)
     }
 
     fn locked_state(&self, response: &LockResponse) -> Result<LockedState, StoreError> {
         let last_revision: i64 = rows::column(&response.last_revision, 0)?;
-        let now = self.time.read(&response.clock, CLOCK_MICROS)?.at;
+        let now = self.clock.read(&response.clock, CLOCK_MICROS)?.at;
         let clock: i64 = rows::column(&response.clock, CLOCK_MICROS)?;
 
         Ok(LockedState {

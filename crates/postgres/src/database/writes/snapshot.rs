@@ -5,33 +5,69 @@
 //! One round trip of pipelined statements reads the rows, the idempotency records and the clock,
 //! and allocates revisions. If the group patches values, another round trip reads those values.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use kvstore_storage::{StoreError, long_work};
+use futures_util::future::try_join_all;
+use kvstore_storage::{Budget, StoreError, long_work};
 use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
-use tokio_postgres::Row;
+use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::{
-    commit::roll_back_after_error,
-    plan::DatabaseSnapshot,
-    snapshot_request::{LockMode, SnapshotRequest, SnapshotResponse},
+    commit::roll_back_after_error, patched_values::read_patched_values, plan::DatabaseSnapshot,
 };
 use crate::database::{
     errors::query::{AttemptFailure, QueryError, conflict},
     pool::{
-        connection::with_response_timeout,
+        ConnectionPool,
+        connection::{DatabaseConnection, with_response_timeout},
         pooled_connection::{PooledConnection, roll_back},
+        pooling_mode::TransactionKind,
     },
-    rows::{self, CLOCK_MICROS, CLOCK_SERVER, micros},
-    shared::{PostgresState, RevisionSource},
+    revisions::{RevisionSequence, RevisionSource},
+    rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint, micros},
+    store_clock::PostgresStoreClock,
 };
 
 /// The column of `allocate_revisions.sql` that contains the new revisions.
 const ALLOCATED_REVISIONS: usize = 4;
 
-impl PostgresState {
+/// The locks that a group acquires before it reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockMode {
+    /// No locks. The first writer to commit wins.
+    Optimistic,
+    /// Locks on the group's rows, so that no other writer can commit first.
+    Rows,
+}
+
+pub(super) struct SnapshotReader {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    revisions: Arc<RevisionSequence>,
+    budget: Budget,
+    /// The maximum time between reading a write's snapshot and the write's arrival at the database.
+    arrival_max: Duration,
+}
+
+impl SnapshotReader {
+    pub(super) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        revisions: &Arc<RevisionSequence>,
+        budget: &Budget,
+        arrival_max: Duration,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            revisions: Arc::clone(revisions),
+            budget: budget.clone(),
+            arrival_max,
+        }
+    }
+
     /// Reads the state that a group depends on. Also returns the connection, which holds the locks.
-    pub(crate) async fn snapshot(
+    pub(super) async fn read(
         &self,
         batches: &[&WriteBatch],
         lock_mode: LockMode,
@@ -61,7 +97,7 @@ impl PostgresState {
             return Err(conflict());
         }
 
-        match self.patched_values(&mut pooled, batches, &snapshot.rows).await {
+        match read_patched_values(&mut pooled, &self.budget, batches, &snapshot.rows).await {
             Ok(values) => snapshot.values = values,
             Err(failure) => {
                 // Do not wait for a rollback after `AttemptFailure::Final`, because the database
@@ -79,10 +115,10 @@ impl PostgresState {
     fn build_snapshot(&self, response: &SnapshotResponse) -> Result<DatabaseSnapshot, StoreError> {
         let SnapshotResponse { headers, records, allocation } = response;
 
-        let clock: i64 = rows::column(allocation, CLOCK_MICROS)?;
-        let now = self.time.read(allocation, CLOCK_MICROS)?;
+        let database_micros: i64 = rows::column(allocation, CLOCK_MICROS)?;
+        let now = self.clock.read(allocation, CLOCK_MICROS)?;
         let server = rows::number(allocation, CLOCK_SERVER)?;
-        self.record_server(server);
+        self.pool.record_server(server);
 
         let revisions = sorted_revisions(allocation)?;
         let rows = rows::stored_by_key(headers)?;
@@ -95,7 +131,7 @@ impl PostgresState {
             records,
             revisions,
             server,
-            latest_arrival: clock.saturating_add(micros(self.arrival_max)),
+            latest_arrival: database_micros.saturating_add(micros(self.arrival_max)),
         })
     }
 
@@ -115,7 +151,7 @@ impl PostgresState {
         }
 
         let source = RevisionSource::from_row(allocation).map_err(AttemptFailure::Final)?;
-        Ok(!self.is_verified_source(source))
+        Ok(!self.revisions.is_verified_source(source))
     }
 
     /// Advances the sequence past `greatest_stored`. A session may still have lower values cached,
@@ -132,7 +168,7 @@ impl PostgresState {
             drop(pooled);
         }
 
-        self.advance_revisions(greatest_stored).await
+        self.revisions.advance(greatest_stored).await
     }
 }
 
@@ -151,4 +187,97 @@ fn idempotency_record(row: &Row) -> Result<(String, IdempotencyRecord), StoreErr
     let record = IdempotencyRecord::decode(encoded)
         .map_err(|error| StoreError::Corrupt(format!("an idempotency record: {error}")))?;
     Ok((key, record))
+}
+
+/// The parameters of the statements that read a snapshot.
+struct SnapshotRequest<'a> {
+    /// The keys of all batches, sorted and without duplicates.
+    keys: Vec<&'a str>,
+    idempotency_keys: Vec<&'a str>,
+    /// The number of revisions to allocate, which is one for each batch.
+    revision_count: i64,
+}
+
+/// The rows that those statements return.
+struct SnapshotResponse {
+    headers: Vec<Row>,
+    records: Vec<Row>,
+    /// The row of `allocate_revisions.sql`, which also contains a clock reading.
+    allocation: Row,
+}
+
+impl<'a> SnapshotRequest<'a> {
+    fn new(batches: &[&'a WriteBatch]) -> Self {
+        let items = batches.iter().flat_map(|batch| batch.items());
+        let mut keys: Vec<_> = items.map(|item| item.key.as_str()).collect();
+        keys.sort_unstable();
+        keys.dedup();
+
+        let idempotency_keys = batches
+            .iter()
+            .filter_map(|batch| batch.idempotency())
+            .map(|(key, _)| key.as_str())
+            .collect();
+
+        Self { keys, idempotency_keys, revision_count: bigint(batches.len() as u64) }
+    }
+
+    /// Pipelines the statements. They are sent in the order in which `try_join!` lists them.
+    async fn send(
+        &self,
+        connection: &DatabaseConnection,
+        lock_mode: LockMode,
+    ) -> Result<SnapshotResponse, Error> {
+        let statements = &*connection.statements;
+        let read_headers = statements.headers.for_keys(self.keys.len());
+        let keys: [&(dyn ToSql + Sync); 1] = [&self.keys];
+        let revision_count: [&(dyn ToSql + Sync); 1] = [&self.revision_count];
+
+        let ((), headers, records, allocation) = tokio::try_join!(
+            biased;
+            self.acquire_locks(connection, lock_mode),
+            connection.query(&read_headers, &keys),
+            self.read_records(connection),
+            connection.query_one(&statements.allocate_revisions, &revision_count)
+        )?;
+        Ok(SnapshotResponse { headers, records, allocation })
+    }
+
+    /// Begins a transaction and locks the rows, unless the group is optimistic.
+    async fn acquire_locks(
+        &self,
+        connection: &DatabaseConnection,
+        lock_mode: LockMode,
+    ) -> Result<(), Error> {
+        if lock_mode == LockMode::Optimistic {
+            return Ok(());
+        }
+
+        let begin = connection.begin_transaction(TransactionKind::Write);
+        // If an operator has enabled caching for the revision sequence, the revisions that this
+        // session has cached may be too low.
+        let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
+        tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &self.keys)).map(drop)
+    }
+
+    async fn read_records(&self, connection: &DatabaseConnection) -> Result<Vec<Row>, Error> {
+        if self.idempotency_keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        connection.query(&connection.statements.read_idempotency, &[&self.idempotency_keys]).await
+    }
+}
+
+/// Locks rows in key order, like every other writer, to avoid deadlocks.
+async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
+    let statements = &connection.statements;
+    if !connection.is_distributed {
+        let lock = statements.lock_rows.for_keys(keys.len());
+        return connection.execute(&lock, &[&keys]).await.map(drop);
+    }
+
+    // One statement can only lock rows in a single shard.
+    let locks =
+        keys.iter().map(|key| async { connection.execute(&statements.lock_row, &[key]).await });
+    try_join_all(locks).await.map(drop)
 }

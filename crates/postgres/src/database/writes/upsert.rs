@@ -11,26 +11,25 @@ use crate::database::pool::connection::DatabaseConnection;
 
 const UPSERT_VALUES: &str = include_str!("../sql/upsert_values.sql");
 
-impl DatabaseConnection {
-    /// Returns the number of rows that were written.
-    pub(crate) async fn upsert(&self, rows: &RowArrays<'_>) -> Result<u64, Error> {
-        // `VALUES` needs at least one row. An empty upsert is sent to force a two-phase commit.
-        if !self.is_distributed || rows.keys.is_empty() {
-            let row = self.query_one(&self.statements.upsert, &rows.parameters()).await?;
-            return Ok(row.try_get::<_, i64>(0)?.unsigned_abs());
-        }
-
-        let parameters = rows.parameters_by_row();
-
-        // For two rows of two columns, this would build `VALUES ($1,$2),($3,$4)`.
-        let placeholders: Vec<_> =
-            (1..=parameters.len()).map(|number| format!("${number}")).collect();
-        let columns_per_row = placeholders.len() / rows.keys.len();
-        let tuples: Vec<_> =
-            placeholders.chunks(columns_per_row).map(|row| row.join(",")).collect();
-        let values = format!("VALUES ({})", tuples.join("),("));
-
-        let sql = self.statements.schema.qualify(UPSERT_VALUES).replace("VALUES ()", &values);
-        self.client.execute_typed(&sql, &parameters).await
+/// Returns the number of rows that were written.
+pub(super) async fn upsert(
+    connection: &DatabaseConnection,
+    rows: &RowArrays<'_>,
+) -> Result<u64, Error> {
+    // `VALUES` needs at least one row. An empty upsert is sent to force a two-phase commit.
+    if !connection.is_distributed || rows.keys.is_empty() {
+        let row = connection.query_one(&connection.statements.upsert, &rows.parameters()).await?;
+        return Ok(row.try_get::<_, i64>(0)?.unsigned_abs());
     }
+
+    let parameters = rows.parameters_by_row();
+
+    // For two rows of two columns, this would build `VALUES ($1,$2),($3,$4)`.
+    let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
+    let columns_per_row = placeholders.len() / rows.keys.len();
+    let tuples: Vec<_> = placeholders.chunks(columns_per_row).map(|row| row.join(",")).collect();
+    let values = format!("VALUES ({})", tuples.join("),("));
+
+    let sql = connection.statements.schema.qualify(UPSERT_VALUES).replace("VALUES ()", &values);
+    connection.client.execute_typed(&sql, &parameters).await
 }

@@ -13,19 +13,25 @@ mod page_query;
 mod page_values;
 mod scan_bounds;
 
-use kvstore_storage::{RejectionReason, ReservedRead, StoreError};
+use std::sync::Arc;
+
+use kvstore_storage::{Budget, RejectionReason, ReservedRead, StoreError};
 use kvstore_types::{Page, Projection, RangeQuery, Revision, limits::INLINE_VALUE_BYTES_MAX};
 
 use self::{
     page_builder::{PageBuilder, PageProgress},
     page_query::{InlineValues, PageQuery},
 };
+use super::single_key::KeyReader;
 use crate::database::{
     errors::query::QueryError,
-    expiry::confirmation::Confirmation,
+    expiry::confirmation::{Confirmation, ExpiryConfirmer},
     limits::DATABASE_ATTEMPTS_MAX,
-    pool::{connection::with_response_timeout, pooled_connection::PooledConnection},
-    shared::PostgresState,
+    pool::{
+        ConnectionPool, connection::with_response_timeout, pooled_connection::PooledConnection,
+    },
+    revisions::RevisionSequence,
+    store_clock::PostgresStoreClock,
 };
 
 enum PageAttempt {
@@ -34,11 +40,36 @@ enum PageAttempt {
     FirstKeyChanged,
 }
 
-impl PostgresState {
-    pub(crate) async fn read_range(
-        &self,
-        scan: &RangeQuery,
-    ) -> Result<ReservedRead<Page>, StoreError> {
+pub(crate) struct RangeReader {
+    pool: Arc<ConnectionPool>,
+    clock: Arc<PostgresStoreClock>,
+    confirmer: Arc<ExpiryConfirmer>,
+    budget: Budget,
+    revisions: Arc<RevisionSequence>,
+    /// Reads an entry of a distributed table again if it changes while its page is read.
+    key_reader: Arc<KeyReader>,
+}
+
+impl RangeReader {
+    pub(crate) fn new(
+        pool: &Arc<ConnectionPool>,
+        clock: &Arc<PostgresStoreClock>,
+        confirmer: &Arc<ExpiryConfirmer>,
+        budget: &Budget,
+        revisions: &Arc<RevisionSequence>,
+        key_reader: &Arc<KeyReader>,
+    ) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            confirmer: Arc::clone(confirmer),
+            budget: budget.clone(),
+            revisions: Arc::clone(revisions),
+            key_reader: Arc::clone(key_reader),
+        }
+    }
+
+    pub(crate) async fn read(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
         let mut was_disconnected = false;
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             match self.try_read_page(scan).await {
@@ -57,10 +88,10 @@ impl PostgresState {
     }
 
     async fn try_read_page(&self, scan: &RangeQuery) -> Result<PageAttempt, QueryError> {
-        let applied_revision = self.applied();
+        let applied_revision = self.revisions.applied();
         let builder = self.build_page(scan).await?;
 
-        let confirmed = match self.confirm_expired(builder.just_expired()).await? {
+        let confirmed = match self.confirmer.confirm_expired(builder.just_expired()).await? {
             Confirmation::AllExpired => builder,
             Confirmation::Unconfirmed { index } => match builder.end_before_expired(index) {
                 Some(shortened) => shortened,
@@ -71,13 +102,13 @@ impl PostgresState {
     }
 
     async fn build_page(&self, scan: &RangeQuery) -> Result<PageBuilder, QueryError> {
-        let query = PageQuery::new(scan, self.pool.time_limits.scan);
+        let query = PageQuery::new(scan, self.pool.time_limits().scan);
 
         // A single query can transfer too many values. With sharding, each shard would return
         // enough values for a whole page. With a filter, many values would only be discarded,
         // because the filter is applied in this process.
         let would_read_excess_values = scan.projection == Projection::Full
-            && (self.pool.is_distributed() || scan.filter.is_some());
+            && (self.pool.features().is_distributed() || scan.filter.is_some());
         if !would_read_excess_values
             && let Some(builder) = self.build_in_one_query(scan, &query).await?
         {
@@ -93,7 +124,7 @@ impl PostgresState {
         scan: &RangeQuery,
         query: &PageQuery<'_>,
     ) -> Result<Option<PageBuilder>, QueryError> {
-        let mut builder = PageBuilder::new(scan, self);
+        let mut builder = PageBuilder::new(scan, &self.budget, self.pool.time_limits().scan);
         let values = match scan.projection {
             // Each row gets an equal share, so the result cannot exceed the page's size limit.
             Projection::Full => {
@@ -110,7 +141,7 @@ impl PostgresState {
         let rows = pooled.check_result(result)?;
         drop(pooled);
 
-        let progress = builder.add(rows, query.row_limit(), &self.time).await?;
+        let progress = builder.add(rows, query.row_limit(), &self.clock).await?;
         if progress == PageProgress::Complete && builder.has_values() {
             return Ok(Some(builder));
         }
@@ -123,14 +154,15 @@ impl PostgresState {
         scan: &RangeQuery,
         mut query: PageQuery<'_>,
     ) -> Result<PageBuilder, QueryError> {
-        let mut builder = PageBuilder::new(scan, self);
+        let mut builder = PageBuilder::new(scan, &self.budget, self.pool.time_limits().scan);
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
 
         let result = with_response_timeout(query.begin_and_send(&pooled)).await;
         let mut rows = pooled.check_result(result)?;
 
-        while builder.add(rows, query.row_limit(), &self.time).await? == PageProgress::NeedsMoreRows
+        while builder.add(rows, query.row_limit(), &self.clock).await?
+            == PageProgress::NeedsMoreRows
         {
             if builder.is_out_of_time() {
                 builder.end_after_last_examined();
@@ -142,28 +174,28 @@ impl PostgresState {
             rows = pooled.check_result(result)?;
         }
 
-        builder.read_values_and_commit(self, pooled).await?;
+        builder.read_values_and_commit(&self.key_reader, pooled).await?;
         Ok(builder)
     }
 
     /// Reads a page with one statement in a snapshot's transaction, without its large values.
-    pub(super) async fn read_range_in(
+    pub(super) async fn read_in_snapshot(
         &self,
         pooled: &mut PooledConnection,
         scan: &RangeQuery,
     ) -> Result<ReservedRead<Page>, QueryError> {
-        let mut builder = PageBuilder::new(scan, self);
-        let query = PageQuery::new(scan, self.pool.time_limits.scan);
+        let mut builder = PageBuilder::new(scan, &self.budget, self.pool.time_limits().scan);
+        let query = PageQuery::new(scan, self.pool.time_limits().scan);
         let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
 
         let result = with_response_timeout(query.send(pooled, values)).await;
         let rows = pooled.check_result(result)?;
-        if builder.add(rows, query.row_limit(), &self.time).await? == PageProgress::NeedsMoreRows {
+        if builder.add(rows, query.row_limit(), &self.clock).await? == PageProgress::NeedsMoreRows {
             builder.end_after_last_examined();
         }
 
         // A repeated read would see the same snapshot, so a changed key fails the read.
-        match self.confirm_expired(builder.just_expired()).await? {
+        match self.confirmer.confirm_expired(builder.just_expired()).await? {
             Confirmation::AllExpired => Ok(builder.into_page(Revision(0))),
             Confirmation::Unconfirmed { .. } => {
                 Err(QueryError::Store(RejectionReason::Contention.into()))

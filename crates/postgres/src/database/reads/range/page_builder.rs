@@ -3,9 +3,9 @@
 //! Each row is *examined*, but only the live entries that match the filter become part of the page.
 //! The page ends when it reaches a limit on its entries, its examined rows, its memory or its time.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use kvstore_storage::{ReservedRead, ResponseReservation, StoreError, long_work};
+use kvstore_storage::{Budget, ReservedRead, ResponseReservation, StoreError, long_work};
 use kvstore_types::{Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision};
 use tokio_postgres::Row;
 
@@ -17,8 +17,8 @@ use crate::database::{
         visibility::{RowVisibility, visibility_of},
     },
     pool::pooled_connection::PooledConnection,
+    reads::single_key::KeyReader,
     rows::{self, ENTRY_VALUE, StoredRow},
-    shared::PostgresState,
     store_clock::PostgresStoreClock,
 };
 
@@ -52,17 +52,17 @@ pub(super) struct PageBuilder {
 }
 
 impl PageBuilder {
-    pub(crate) fn new(scan: &RangeQuery, shared: &PostgresState) -> Self {
+    pub(super) fn new(scan: &RangeQuery, budget: &Budget, time_max: Duration) -> Self {
         Self {
             filter: scan.filter.clone(),
             reverse: scan.reverse,
             projection: scan.projection,
             entries_max: entries_max(scan),
             examined_max: scan.records_max(),
-            deadline: Instant::now() + shared.pool.time_limits.scan,
+            deadline: Instant::now() + time_max,
             entries: Vec::new(),
-            expiry: PageExpiry::new(&shared.budget),
-            reservation: ResponseReservation::new(&shared.budget),
+            expiry: PageExpiry::new(budget),
+            reservation: ResponseReservation::new(budget),
             examined_count: 0,
             last_examined: None,
             next_page_after: None,
@@ -70,23 +70,23 @@ impl PageBuilder {
     }
 
     /// Adds the result of a query for `requested` rows, up to the first row that does not fit.
-    pub(crate) async fn add(
+    pub(super) async fn add(
         &mut self,
         rows: Vec<Row>,
         requested: usize,
-        time: &PostgresStoreClock,
+        clock: &PostgresStoreClock,
     ) -> Result<PageProgress, StoreError> {
         let is_long = rows.len() >= long_work::ITEMS_MIN;
-        long_work::run(|| is_long, async { self.add_rows(rows, requested, time) }).await
+        long_work::run(|| is_long, async { self.add_rows(rows, requested, clock) }).await
     }
 
     fn add_rows(
         &mut self,
         rows: Vec<Row>,
         requested: usize,
-        time: &PostgresStoreClock,
+        clock: &PostgresStoreClock,
     ) -> Result<PageProgress, StoreError> {
-        let now = self.expiry.now(&rows, time)?;
+        let now = self.expiry.now(&rows, clock)?;
         let is_end_of_range = rows.len() < requested;
 
         let mut has_tombstone = false;
@@ -195,7 +195,7 @@ impl PageBuilder {
     /// Reads the values of the entries, and ends the transaction in which their headers were read.
     pub(super) async fn read_values_and_commit(
         &mut self,
-        shared: &PostgresState,
+        key_reader: &KeyReader,
         pooled: PooledConnection,
     ) -> Result<(), QueryError> {
         let is_distributed = pooled.is_distributed;
@@ -204,9 +204,13 @@ impl PageBuilder {
         // The shards of a distributed table have no common snapshot, so entries may have changed.
         if is_distributed && self.projection == Projection::Full {
             let listed = std::mem::take(&mut self.entries);
-            let page =
-                page_values::reread_changed(shared, listed, self.value_bytes_max(), self.deadline)
-                    .await?;
+            let page = page_values::reread_changed(
+                key_reader,
+                listed,
+                self.value_bytes_max(),
+                self.deadline,
+            )
+            .await?;
             self.entries = page.entries;
             if let Some(last_key) = page.cut_after {
                 self.next_page_after = Some(last_key);
@@ -217,7 +221,7 @@ impl PageBuilder {
 
     /// Returns the keys that were left out because they have just expired. The caller must confirm
     /// that no writer has changed them.
-    pub(crate) const fn just_expired(&self) -> &JustExpired {
+    pub(super) const fn just_expired(&self) -> &JustExpired {
         self.expiry.just_expired()
     }
 

@@ -23,13 +23,13 @@ pub(super) struct PageExpiry {
 
 /// The place of a recently expired key among the rows of a page.
 pub(super) struct ExpiredKey<'a> {
-    pub(crate) key: &'a Key,
+    pub(super) key: &'a Key,
     /// The last key examined before it, unless it was the first.
     pub(super) preceding_key: Option<&'a Key>,
 }
 
 impl PageExpiry {
-    pub(crate) fn new(budget: &Budget) -> Self {
+    pub(super) fn new(budget: &Budget) -> Self {
         Self {
             now: None,
             just_expired: JustExpired::default(),
@@ -41,10 +41,10 @@ impl PageExpiry {
     /// Returns the single time against which all rows of the page are checked for expiry. The first
     /// query that returns a row with an expiry time determines this time, which is the latest clock
     /// reading in that result.
-    pub(crate) fn now(
+    pub(super) fn now(
         &mut self,
         rows: &[Row],
-        time: &PostgresStoreClock,
+        clock: &PostgresStoreClock,
     ) -> Result<ClockReading, StoreError> {
         if let Some(now) = self.now {
             return Ok(now);
@@ -59,27 +59,27 @@ impl PageExpiry {
 
         if latest_micros == 0 {
             // No row can expire, so any time will do, and a later query can still set the time.
-            return Ok(time.at(0));
+            return Ok(clock.at(0));
         }
-        Ok(*self.now.insert(time.at(latest_micros)))
+        Ok(*self.now.insert(clock.at(latest_micros)))
     }
 
     /// Reserves memory for a key before `add`. Returns `false` if there is not enough.
-    pub(crate) fn reserve(&mut self, key: &Key) -> bool {
+    pub(super) fn reserve(&mut self, key: &Key) -> bool {
         self.reservation.reserve(key, 0).is_ok()
     }
 
-    pub(crate) fn add(&mut self, key: Key, header: &Header, preceding_key: Option<Key>) {
+    pub(super) fn add(&mut self, key: Key, header: &Header, preceding_key: Option<Key>) {
         self.just_expired.add(key, header);
         self.preceding_keys.push(preceding_key);
     }
 
-    pub(crate) const fn just_expired(&self) -> &JustExpired {
+    pub(super) const fn just_expired(&self) -> &JustExpired {
         &self.just_expired
     }
 
     /// Returns the key at `index` of `just_expired`.
-    pub(crate) fn get(&self, index: usize) -> Option<ExpiredKey<'_>> {
+    pub(super) fn get(&self, index: usize) -> Option<ExpiredKey<'_>> {
         let key = self.just_expired.key(index)?;
         let preceding_key = self.preceding_keys.get(index)?.as_ref();
         Some(ExpiredKey { key, preceding_key })

@@ -31,7 +31,7 @@ pub(super) struct PageQuery<'a> {
 }
 
 impl<'a> PageQuery<'a> {
-    pub(crate) fn new(scan: &'a RangeQuery, time_max: Duration) -> Self {
+    pub(super) fn new(scan: &'a RangeQuery, time_max: Duration) -> Self {
         // The one row beyond a full page shows whether another page follows.
         let row_limit = entries_max(scan) + 1;
         Self { scan, bounds: ScanBounds::new(scan), row_limit, time_max }
@@ -41,7 +41,7 @@ impl<'a> PageQuery<'a> {
         self.row_limit
     }
 
-    pub(crate) async fn send(
+    pub(super) async fn send(
         &self,
         pooled: &PooledConnection,
         values: InlineValues,

@@ -12,8 +12,8 @@ use tokio_postgres::Row;
 use crate::database::{
     errors::query::QueryError,
     pool::{connection::with_response_timeout, pooled_connection::PooledConnection},
+    reads::single_key::KeyReader,
     rows,
-    shared::PostgresState,
 };
 
 /// Reads the values and commits the transaction, if there is one.
@@ -93,14 +93,14 @@ fn add_values(entries: &mut [Entry], rows: &[Row], is_distributed: bool) -> Resu
 
 /// The entries of a page after `reread_changed`.
 pub(super) struct RereadPage {
-    pub(crate) entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     /// If the page ran out of memory or time, the key after which it now ends.
     pub(super) cut_after: Option<Key>,
 }
 
 /// Reads the entries again that have no value because they changed after their headers were read.
 pub(super) async fn reread_changed(
-    shared: &PostgresState,
+    key_reader: &KeyReader,
     listed_entries: Vec<Entry>,
     value_bytes_max: u64,
     deadline: Instant,
@@ -118,8 +118,11 @@ pub(super) async fn reread_changed(
         }
 
         let key = listed.key.clone();
-        let current =
-            if has_changed { shared.read(&key, Projection::Full).await? } else { Some(listed) };
+        let current = if has_changed {
+            key_reader.read_individually(&key, Projection::Full).await?
+        } else {
+            Some(listed)
+        };
 
         value_bytes += current.as_ref().map_or(0, |entry| entry.header.value_len);
         if may_end_here && value_bytes > value_bytes_max {

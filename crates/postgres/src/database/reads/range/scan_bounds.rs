@@ -10,8 +10,8 @@ static AFTER_ALL_KEYS: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(K
 /// The inclusive lower bound and exclusive upper bound of a scan. They are strings and not bytes,
 /// because the database only accepts valid text.
 pub(super) struct ScanBounds<'a> {
-    pub(crate) from: Cow<'a, str>,
-    pub(crate) below: Cow<'a, str>,
+    pub(super) from: Cow<'a, str>,
+    pub(super) below: Cow<'a, str>,
 }
 
 /// Returns the smallest string that is greater than `key`. U+0001 is the smallest character that
@@ -22,7 +22,7 @@ fn successor(key: &Key) -> String {
 }
 
 impl<'a> ScanBounds<'a> {
-    pub(crate) fn new(scan: &'a RangeQuery) -> Self {
+    pub(super) fn new(scan: &'a RangeQuery) -> Self {
         // The range can be limited by an inclusive end key and by a prefix. The tighter limit
         // applies.
         let after_end = scan.range.end().map(successor);

@@ -21,23 +21,23 @@ use crate::database::{rows::StoredRow, store_clock::ClockReading};
 
 /// The database state against which a group is evaluated.
 pub(super) struct DatabaseSnapshot {
-    pub(crate) now: ClockReading,
-    pub(crate) rows: HashMap<Key, StoredRow>,
+    pub(super) now: ClockReading,
+    pub(super) rows: HashMap<Key, StoredRow>,
     /// The values of the rows that the group patches.
-    pub(crate) values: HashMap<Key, Value>,
+    pub(super) values: HashMap<Key, Value>,
     pub(super) records: HashMap<String, IdempotencyRecord>,
     /// One new revision for each batch. All are higher than every revision in `rows`.
-    pub(crate) revisions: Vec<Revision>,
+    pub(super) revisions: Vec<Revision>,
     /// The incarnation (one run of the database server) from which the snapshot was read.
-    pub(crate) server: u64,
+    pub(super) server: u64,
     /// The latest time at which a write based on this snapshot may reach the database, in
     /// microseconds on the database's clock.
     pub(super) latest_arrival: i64,
 }
 
 pub(super) struct FinalRecord<'a> {
-    pub(crate) key: &'a IdempotencyKey,
-    pub(crate) record: IdempotencyRecord,
+    pub(super) key: &'a IdempotencyKey,
+    pub(super) record: IdempotencyRecord,
     /// The timestamp of the record being replaced, or the epoch if there is none.
     pub(super) prior: Timestamp,
 }
@@ -62,13 +62,13 @@ pub(super) struct CommitPlan<'a> {
     pub(super) outcomes: Vec<BatchDecision>,
     /// The earliest expiry among the entries that were treated as live. The group must commit
     /// before this time.
-    pub(crate) deadline: Option<Timestamp>,
+    pub(super) deadline: Option<Timestamp>,
     /// The highest revision among the batches that write anything.
     pub(super) highest_revision: Option<Revision>,
 }
 
 impl<'a> CommitPlan<'a> {
-    pub(crate) fn new(
+    pub(super) fn new(
         batches: impl Iterator<Item = &'a WriteBatch>,
         snapshot: &DatabaseSnapshot,
     ) -> Self {
@@ -237,13 +237,13 @@ impl<'a> CommitPlan<'a> {
         state.mark_for_write(version, self.now);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty() && !self.states.values().any(PlannedKey::must_write)
     }
 
     /// Returns the rows to write in key order, because writers that lock rows in the same order
     /// cannot deadlock.
-    pub(crate) fn rows(&self) -> Vec<FinalRow<'_>> {
+    pub(super) fn rows(&self) -> Vec<FinalRow<'_>> {
         let written = self.states.iter().filter(|(_, state)| state.must_write());
         written.map(|(key, state)| state.final_row(key, self.now)).collect()
     }

@@ -7,14 +7,26 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use kvstore_storage::{BulkRank, WriteSize};
-use kvstore_types::WriteBatch;
-
-use super::{
-    group_builder::{QueuedWrite, WaitingWrite, take_group},
-    key_set::KeySet,
+use foldhash::HashSet;
+use kvstore_storage::{
+    BulkRank, WriteSize,
+    limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX},
 };
-use crate::database::limits::{DATABASE_GROUPS_MAX, DATABASE_SMALL_BATCH_GROUPS_MAX};
+use kvstore_types::{IdempotencyKey, Key, WriteBatch};
+
+use super::claim::WriteClaim;
+use crate::database::limits::{
+    DATABASE_GROUPS_MAX, DATABASE_QUEUE_SCAN_MAX, DATABASE_SKIPPED_KEYS_MAX,
+    DATABASE_SMALL_BATCH_GROUPS_MAX,
+};
+
+pub(super) trait QueuedWrite {
+    fn batch(&self) -> &Arc<WriteBatch>;
+
+    /// Returns the flag that decides a race for a queued write. Either the scheduler *claims* the
+    /// write for a group, or the caller *withdraws* the write, which is then never applied.
+    fn claim(&self) -> &WriteClaim;
+}
 
 pub(super) struct WriteScheduler<W> {
     waiting: VecDeque<WaitingWrite<W>>,
@@ -33,7 +45,7 @@ pub(super) struct RunningGroup {
 
 impl<W: QueuedWrite> WriteScheduler<W> {
     /// A bulk load leaves one of the pool's `connections` to other requests.
-    pub(crate) fn new(connections: usize) -> Self {
+    pub(super) fn new(connections: usize) -> Self {
         Self {
             waiting: VecDeque::new(),
             busy_keys: KeySet::default(),
@@ -42,14 +54,14 @@ impl<W: QueuedWrite> WriteScheduler<W> {
         }
     }
 
-    pub(crate) fn push(&mut self, write: W) {
+    pub(super) fn push(&mut self, write: W) {
         let weight = write.batch().weight();
         let size = WriteSize::of(write.batch(), weight);
         let rank = BulkRank::new(write.batch(), weight);
         self.waiting.push_back(WaitingWrite { write, weight, rank, size });
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
@@ -104,13 +116,173 @@ impl<W: QueuedWrite> WriteScheduler<W> {
         RunningGroup { size, batches }
     }
 
-    pub(crate) fn finish(&mut self, group: &RunningGroup) {
+    pub(super) fn finish(&mut self, group: &RunningGroup) {
         for batch in &group.batches {
             self.busy_keys.remove(batch);
         }
 
         if let Some(index) = self.running.iter().position(|size| *size == group.size) {
             self.running.swap_remove(index);
+        }
+    }
+}
+
+struct WaitingWrite<W> {
+    write: W,
+    weight: usize,
+    rank: BulkRank,
+    size: WriteSize,
+}
+
+/// Claims the writes of class `size` that can start now, and removes them from `queue`. Withdrawn
+/// writes that it encounters are removed too. `busy_keys` are the keys of the groups in flight.
+fn take_group<W: QueuedWrite>(
+    queue: &mut VecDeque<WaitingWrite<W>>,
+    size: WriteSize,
+    busy_keys: &KeySet,
+) -> Vec<W> {
+    // No write after the last one of this class can join, so the scan ends there.
+    let Some(last_of_class) = queue.iter().rposition(|waiting| waiting.size == size) else {
+        return Vec::new();
+    };
+
+    let mut builder = GroupBuilder::new(size);
+    for _ in 0..=last_of_class {
+        if builder.is_done() {
+            break;
+        }
+
+        let Some(next) = queue.pop_front() else { break };
+        if next.write.claim().is_withdrawn() {
+            continue;
+        }
+
+        match builder.placement(&next, busy_keys) {
+            Placement::Join => builder.join(next),
+            Placement::Skip => builder.skip(next),
+            Placement::EndGroup => {
+                builder.skipped.push_back(next);
+                break;
+            }
+        }
+    }
+
+    // The skipped writes keep their places at the front of the queue.
+    builder.skipped.append(queue);
+    *queue = builder.skipped;
+    builder.group
+}
+
+/// What happens to a queued write while a group is formed.
+enum Placement {
+    Join,
+    /// The write stays queued, but later writes may still join.
+    Skip,
+    /// The write stays queued, and so do all later writes.
+    EndGroup,
+}
+
+/// A group that is being formed, and the writes that were left out of it.
+struct GroupBuilder<W> {
+    size: WriteSize,
+    group: Vec<W>,
+    bytes: usize,
+    skipped: VecDeque<WaitingWrite<W>>,
+    /// The keys for which later writes must wait behind a skipped write.
+    skipped_keys: KeySet,
+    /// The total number of keys in the large writes that were skipped.
+    skipped_large_keys: usize,
+}
+
+impl<W: QueuedWrite> GroupBuilder<W> {
+    fn new(size: WriteSize) -> Self {
+        Self {
+            size,
+            group: Vec::new(),
+            bytes: 0,
+            skipped: VecDeque::new(),
+            skipped_keys: KeySet::default(),
+            skipped_large_keys: 0,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.group.len() >= GROUP_BATCHES_MAX || self.skipped.len() >= DATABASE_QUEUE_SCAN_MAX
+    }
+
+    fn placement(&self, next: &WaitingWrite<W>, busy_keys: &KeySet) -> Placement {
+        if next.size != self.size {
+            return Placement::Skip;
+        }
+
+        let is_full = !self.group.is_empty() && self.bytes + next.weight > GROUP_BYTES_MAX;
+        if is_full {
+            return Placement::EndGroup;
+        }
+
+        let batch = next.write.batch();
+        let is_blocked = busy_keys.has_any_of(batch) || self.skipped_keys.has_any_of(batch);
+        if !is_blocked {
+            return Placement::Join;
+        }
+
+        let skipped_keys = self.skipped_large_keys + batch.items().len();
+        let has_compared_enough =
+            next.size == WriteSize::Large && skipped_keys > DATABASE_SKIPPED_KEYS_MAX;
+        if has_compared_enough { Placement::EndGroup } else { Placement::Skip }
+    }
+
+    /// Adds a write to the group, unless its caller has just withdrawn it.
+    fn join(&mut self, next: WaitingWrite<W>) {
+        let is_claimed = next.write.claim().take();
+        if is_claimed {
+            self.bytes += next.weight;
+            self.group.push(next.write);
+        }
+    }
+
+    /// Leaves a write queued. Among large writes, only the first one holds back later writes,
+    /// because comparing the keys of a large write takes a while.
+    fn skip(&mut self, next: WaitingWrite<W>) {
+        let is_large = next.size == WriteSize::Large;
+        let is_later_large = is_large && self.skipped_large_keys > 0;
+        if !is_later_large {
+            self.skipped_keys.add(next.write.batch());
+        }
+
+        if is_large {
+            self.skipped_large_keys += next.write.batch().items().len();
+        }
+        self.skipped.push_back(next);
+    }
+}
+
+/// A set of keys and idempotency keys, which is used to detect overlapping batches.
+#[derive(Default)]
+struct KeySet {
+    keys: HashSet<Key>,
+    idempotency_keys: HashSet<IdempotencyKey>,
+}
+
+impl KeySet {
+    fn has_any_of(&self, batch: &WriteBatch) -> bool {
+        batch.items().iter().any(|item| self.keys.contains(&item.key))
+            || batch.idempotency().is_some_and(|(key, _)| self.idempotency_keys.contains(key))
+    }
+
+    fn add(&mut self, batch: &WriteBatch) {
+        self.keys.extend(batch.items().iter().map(|item| item.key.clone()));
+        if let Some((key, _)) = batch.idempotency() {
+            self.idempotency_keys.insert(key.clone());
+        }
+    }
+
+    fn remove(&mut self, batch: &WriteBatch) {
+        for item in batch.items() {
+            self.keys.remove(&item.key);
+        }
+        if let Some((key, _)) = batch.idempotency() {
+            self.idempotency_keys.remove(key);
         }
     }
 }
