@@ -1,7 +1,7 @@
 //! Limits that the database and the cache must agree on.
 
 /// How long a node's heartbeats must have stopped before another node removes it from the cache
-/// fence, the shared record that decides whether nodes may use the cache (`redis_cache/mod.rs`). By
+/// fence (`redis_cache/mod.rs`). By
 /// then, none of the stopped node's writes can take effect, because this duration exceeds the sum
 /// of these limits:
 ///

@@ -15,6 +15,7 @@ pub(super) trait PeriodicJob: Send + 'static {
     /// A description of the job for log messages.
     const NAME: &str;
 
+    /// Does the work of one interval, which is called a *round*.
     fn run_round(&mut self) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 

@@ -1,12 +1,9 @@
-//! Stores the cache fence, which is the shared state that tells all nodes whether they may use the
-//! Redis cache in front of this store (see `kvstore_storage::Fence`). They may use the cache only
-//! while the fence is open. A node joins the fence by inserting its own row, and the fence opens
-//! only if all nodes that have joined agree.
+//! Stores the fence, which tells all nodes whether they may use the Redis cache in front of this
+//! store. [`crate::redis_cache`] describes the protocol and its terms.
 //!
-//! The fence's *epoch* increases whenever the fence opens or closes. A node's *agreement* names the
-//! current epoch and the Redis *instance* (one Redis process with its data) with which the fence
-//! may reopen. A *heartbeat* stores that agreement and increments a counter in the node's row, so
-//! that other nodes can tell when the node has stopped.
+//! The fence has one row, and each node that has joined it has another. A heartbeat stores the
+//! node's agreement and increments a counter in the node's row, so that other nodes can tell when
+//! the node has stopped.
 //!
 //! Each fence operation that writes is a transaction that locks the fence row. An operation that
 //! opens the fence reads the node rows after it has acquired that lock. If a node joins
@@ -39,7 +36,7 @@ const INSTANCE: usize = 3;
 /// The database's clock. The next column holds the store time that is saved in `kv_meta`, and has
 /// no constant because `PostgresStoreClock::read` reads both columns.
 const CLOCK: usize = 4;
-/// The start time of the database server. It identifies one *incarnation*, or run, of the server.
+/// The incarnation of the database server.
 const SERVER: usize = 6;
 const DATABASE_OID: usize = 7;
 

@@ -1,6 +1,6 @@
 //! Decides whether the fields of hashes may get TTLs. Nodes do not know each other's versions, so
-//! the operator of an existing store enables field TTLs with a migration (`schema.rs`). Until then,
-//! each node polls for the row that the migration inserts.
+//! the operator of an existing store enables field TTLs with a migration (`schema/mod.rs`). Until
+//! then, each node polls for the row that the migration inserts.
 
 use std::sync::Arc;
 

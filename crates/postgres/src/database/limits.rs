@@ -1,14 +1,7 @@
 //! Limits of the PostgreSQL store.
 //!
-//! The limits refer to these mechanisms, which `mod.rs` and `feed/mod.rs` describe in full:
-//!
-//! - A *batch* is one atomic write. Concurrent batches are committed together as a *group*, which
-//!   first reads its rows (its *snapshot*) and is retried if another writer changes them.
-//! - A *sweep* periodically turns expired entries into *tombstones*, which are rows without a
-//!   value, and deletes old tombstones.
-//! - A *worker* is a Citus server that stores shards of the table.
-//! - A *watcher* reads the change feed. While watchers are waiting, their node *polls* the change
-//!   log and keeps the commits of each poll in memory as one *segment*.
+//! `writes/mod.rs` describes batches, groups and their snapshots, and `feed/mod.rs` the change log.
+//! `mod.rs` describes tombstones and Citus workers.
 
 /// The timeout for connecting to the database, including any wait for another node's migration.
 /// Each additional host extends it by that host's timeout.
@@ -121,7 +114,7 @@ pub(crate) const FEED_RECENT_BYTES_MAX: u64 = 4 << 20;
 pub(crate) const FEED_POLL_CHANGES_MAX: usize = 20_000;
 /// The longest timeout for a call of `kv_advance()` that has a backlog of commits to process.
 pub(crate) const FEED_ADVANCE_SECONDS_MAX: u64 = 3_600;
-/// The maximum number of polls whose changes a node keeps in memory.
+/// The maximum number of polls whose changes a node keeps in memory, each as one `Segment`.
 pub(crate) const FEED_RECENT_SEGMENTS_MAX: usize = 256;
 /// If readers watch more prefixes than this, a poll reads the values of all keys.
 pub(crate) const FEED_VALUE_PREFIXES_MAX: usize = 64;

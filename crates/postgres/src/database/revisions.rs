@@ -8,15 +8,13 @@
 //! **The database was rolled back.** This happens after restoring a dump or a disk snapshot, or
 //! after a failover to a standby that lacked the latest writes. Clients may still hold the lost
 //! revisions as ETags, so those revisions must not be reused for other writes. A rollback cannot be
-//! distinguished from a restart. The first node that writes to each server incarnation (one run of
-//! the database server) therefore advances the sequence, and records this in `kv_meta` for the
-//! other nodes. The sequence jumps to the number of microseconds since the Unix epoch. No store
-//! allocates a million revisions per second, so this exceeds every earlier revision, however many
-//! were lost.
+//! distinguished from a restart. The first node that writes to each server incarnation therefore
+//! advances the sequence, and records this in `kv_meta` for the other nodes. The sequence jumps to
+//! the number of microseconds since the Unix epoch. No store allocates a million revisions per
+//! second, so this exceeds every earlier revision, however many were lost.
 //!
-//! A *source* of revisions is one sequence on one server incarnation. If a write has allocated its
-//! revisions from a source that this node has not verified, it calls `RevisionSequence::advance` and starts
-//! over.
+//! If a write has allocated its revisions from a [`RevisionSource`] that this node has not
+//! verified, it calls `RevisionSequence::advance` and starts over.
 
 use std::sync::{
     Arc,
@@ -39,8 +37,8 @@ use super::{
     rows::{self, CLOCK_SEQUENCE, CLOCK_SERVER, bigint},
 };
 
-/// Identifies where revisions are allocated. It consists of the server incarnation (one run of the
-/// database server) and the OID of the sequence. The OID changes when a dump is restored.
+/// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
+/// the sequence. The OID changes when a dump is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionSource {
     server: u64,

@@ -6,8 +6,6 @@
 //! entry    the header columns, the database's clock, the value
 //! value    key, value, media type
 //! ```
-//!
-//! A *tombstone* is the row that a deleted key leaves behind.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -46,9 +44,9 @@ pub(super) const VALUE_AFTER_KEY: usize = 1;
 const MEDIA_TYPE_AFTER_VALUE: usize = 2;
 
 /// The index of the database's clock in `clock.sql` and `allocate_revisions.sql`, which begin with
-/// the same columns. The next column is the saved time, a lower bound of the store clock.
+/// the same columns. The next column is the saved time (`store_clock.rs`).
 pub(super) const CLOCK_MICROS: usize = 0;
-/// The index of the server incarnation in those statements, which identifies one run of the server.
+/// The index of the server incarnation in those statements.
 pub(super) const CLOCK_SERVER: usize = 2;
 /// The index of the revision sequence's OID in those statements.
 pub(super) const CLOCK_SEQUENCE: usize = 3;

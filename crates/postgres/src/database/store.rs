@@ -312,8 +312,7 @@ impl Store for PostgresStore {
             }
         };
 
-        // Report the writes of other nodes too. This is the last revision that any node had
-        // allocated when this node last checked.
+        // Report the writes of other nodes too, as of this node's last check.
         let last_allocated = self.revisions.last_allocated();
         StoreStatus {
             backend: "postgres",

@@ -1,11 +1,16 @@
 //! The store clock of the PostgreSQL backend. It is the database's clock, which all nodes share,
-//! but it is never earlier than the *saved time* that is stored in the database.
+//! but it is never earlier than the *saved time*, a timestamp that is stored in the database.
 //!
 //! The database's clock may be set back. An entry that a client has seen as expired must then stay
 //! expired on every node, and entries written afterwards must live for their full TTL on every
 //! node. A node therefore cannot rely on the highest time that it has seen itself. Instead, it
-//! saves an expiry time before it reports the expiry (`PostgresState::save_expiry`), and statements
-//! used for writes read the saved time together with the clock.
+//! raises the saved time to an expiry time before it reports the expiry
+//! (`ExpiryConfirmer::save_expiry`), and statements used for writes read the saved time together
+//! with the clock.
+//!
+//! Each write gives a row a later timestamp than it had before, even if the database's clock was
+//! set back. A row's timestamp can therefore be ahead of the store clock. That does not make other
+//! rows expire early, because row timestamps never advance the store clock.
 //!
 //! The Redis protocol needs the time without a query, for example to compute a remaining TTL. For
 //! that purpose, a node estimates the database's clock from its last reading and the time that has
@@ -42,7 +47,7 @@ pub(crate) enum TimeSource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClockReading {
     pub(super) at: Timestamp,
-    /// The saved time. Entries that had expired by then are permanently expired.
+    /// Entries that had expired by the saved time are permanently expired.
     pub(super) saved: Timestamp,
 }
 

@@ -1,9 +1,9 @@
 //! The queue for background operations on Redis, which `cache_worker.rs` performs. Requests add to
 //! it without waiting.
 //!
-//! A *fill* stores the result of a cache miss, and needs the token that Redis issued for that miss.
-//! If too many operations are queued, fills are dropped, which is always safe for a cache. A write's
-//! *marker* keeps its keys out of the cache, and is queued for removal once the write has finished.
+//! A cache miss queues its fill, and a finished write queues the removal of its markers (see [the
+//! protocol](super)). If too many operations are queued, fills are dropped, which is always safe
+//! for a cache.
 
 use std::{
     sync::{

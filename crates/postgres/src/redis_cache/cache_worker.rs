@@ -1,7 +1,6 @@
 //! The task that performs the operations queued in `background_ops.rs`, with one Redis pipeline for
-//! each batch. It removes the markers of finished writes, evicts unusable entries, and *fills* the
-//! cache with the results of misses. A *marker* keeps a key out of the cache while the key is being
-//! written. A *token* is issued after a miss and permits one fill.
+//! each batch. It removes the markers of finished writes, evicts unusable entries, and fills the
+//! cache with the results of misses (see [the protocol](super)).
 //!
 //! Each pipeline sends removals before fills, so a fill that started before a write can run after
 //! the write's marker has been removed. That fill cannot cache stale data, because it needs a token

@@ -4,10 +4,7 @@
 //! replacement identifies the instance again. All replies on a connection therefore come from the
 //! same process, so its knowledge of the instance stays valid.
 //!
-//! An *instance* is one Redis process with its data. Its identifier consists of the process's run
-//! ID and a random part that is stored in Redis, so both a restart and a flush change it. A
-//! *marker* keeps a key out of the cache while the key is being written. A *token* is issued after
-//! a cache miss and permits one *fill*, which stores the value that the database returned.
+//! [The protocol](super) describes instances, markers, fill tokens and fills.
 
 use std::{
     sync::{

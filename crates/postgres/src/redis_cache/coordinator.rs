@@ -1,10 +1,8 @@
 //! Defines `CacheCoordinator`, which holds the parts of a node's cache and runs the node's
 //! operations on the fence. Reads, writes (`write_guard.rs`) and `fence_keeper.rs` share it.
 //!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! Each operation returns the fence, and the node trusts that reading for a limited time as its
-//! *lease*. A node *joins* the fence by writing its own row in it, and keeps the row alive with
-//! *heartbeats*. A closed fence reopens only after every node that has joined agrees.
+//! Each operation returns the fence, and that reading becomes the node's lease (see [the
+//! protocol](super)).
 
 use std::{sync::Arc, time::Duration};
 

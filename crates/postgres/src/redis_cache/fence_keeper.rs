@@ -1,16 +1,12 @@
 //! The background task that maintains the fence. It renews the lease, agrees to reopen the fence,
-//! opens it, and removes nodes that have exited.
+//! opens it, and removes nodes that have exited (see [the protocol](super)).
 //!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! It opens once all nodes agree on one Redis *instance*, which is one Redis process with its data.
-//! A *lease* is a reading of the fence that a node trusts for a limited time.
+//! A closed fence reopens in these steps, which the task attempts repeatedly once the backoff has
+//! passed:
 //!
-//! The fence's *epoch* increases whenever it opens or closes. A closed fence reopens in these
-//! steps, which each round of the task attempts once the backoff has passed:
-//!
-//! 1. The node checks that each of its unfinished writes has *markers* in its instance, which keep
-//!    the write's keys out of the cache (`fencing.rs`).
-//! 2. The node sends a heartbeat with its *agreement*, which names the epoch and that instance.
+//! 1. The node checks that each of its unfinished writes has markers in its Redis instance
+//!    (`fencing.rs`).
+//! 2. The node sends a heartbeat with its agreement, which names the epoch and that instance.
 //! 3. If the response shows the same agreement for every node, the node opens the fence. Otherwise
 //!    it removes any node that has not agreed and whose heartbeats stopped long ago.
 

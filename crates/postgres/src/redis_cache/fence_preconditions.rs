@@ -1,10 +1,9 @@
 //! Brings the fence into the state that a write needs, for `write_guard.rs`. Concurrent writes share
 //! one operation on the fence.
 //!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! Every write needs its node to have *joined* the fence with a recent heartbeat, so that the fence
-//! cannot reopen without the node's agreement. A write that cannot invalidate its keys in Redis also
-//! needs the fence to be closed. The node's *lease* is its latest reading of the fence.
+//! Every write needs its node to have joined the fence with a recent heartbeat, so that the fence
+//! cannot reopen without the node's agreement. A write that cannot invalidate its keys in Redis
+//! also needs the fence to be closed (see [the protocol](super)).
 
 use std::{sync::Arc, time::Duration};
 

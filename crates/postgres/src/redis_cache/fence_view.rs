@@ -1,9 +1,8 @@
 //! Defines `FenceView`, which records what this node has seen of the fence and what it has agreed
 //! to. `fencing.rs` keeps it under the same lock as the node's writes.
 //!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! Its *epoch* increases whenever it opens or closes. A closed fence reopens only after every node
-//! has agreed, so a node *keeps it closed* by withholding its agreement.
+//! A closed fence reopens only after every node has agreed, so a node keeps it closed by
+//! withholding its agreement (see [the protocol](super)).
 
 use kvstore_storage::{FIRST_EPOCH, Fence, FenceAgreement};
 
@@ -11,7 +10,7 @@ use crate::boot_instant::BootInstant;
 
 #[derive(Debug, Default)]
 pub(super) struct FenceView {
-    /// The most recently seen incarnation (one run) of the database server.
+    /// The most recently seen incarnation of the database server.
     server: Option<u64>,
     /// Set while this node keeps the fence closed.
     kept_closed: Option<ClosedFence>,

@@ -1,12 +1,10 @@
 //! Tracks how each of this node's writes is protected from stale cache hits, and decides whether the
 //! node may agree to reopen the fence. This module performs no I/O and reads no clock.
 //!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! A closed fence reopens only after every node has agreed on one Redis *instance*, which is one
-//! Redis process with its data. A write is protected in one of two ways:
+//! In [the protocol](super), a write prevents stale hits in one of two ways:
 //!
-//! - It sets *markers*, which keep its keys out of one instance.
-//! - It is *unprotected* by markers and relies on a closed fence. The node then does not agree to
+//! - It sets markers, which have an effect in only one Redis instance.
+//! - It is unprotected by markers and relies on a closed fence. The node then does not agree to
 //!   reopen the fence until the write has finished.
 
 use std::{collections::HashMap, sync::Arc};
@@ -39,7 +37,7 @@ pub(super) struct MarkedWrite {
 pub(super) enum ProtectionStart {
     Immediately,
     /// Other nodes may still be reading the previous instance, where the markers have no effect.
-    /// They stop once their *leases*, which are readings of the open fence, have expired.
+    /// They stop once their leases have expired.
     AfterLeases {
         closed_since: BootInstant,
     },

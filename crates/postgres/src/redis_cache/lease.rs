@@ -1,11 +1,9 @@
-//! Defines `FenceLease`, this node's latest reading of the fence, which is valid for a limited
-//! time. The fence is the record in the backing store that tells all nodes whether they may use the
-//! cache, and with which Redis instance. The cache may be used while the fence is *open*, and the
-//! fence's *epoch* increases whenever the fence opens or closes. A node *joins* the fence by
-//! registering in the record.
+//! Defines `FenceLease`, this node's latest reading of the fence, which is valid for a limited time
+//! (see [the protocol](super)).
 //!
-//! Three more fields of a `Fence` matter here. `server` identifies one run of the database server,
-//! `store` identifies the data during that run, and `now` is the store clock at the reading.
+//! Besides the epoch and the instance, three fields of a `Fence` matter here. `server` is the
+//! incarnation of the database server, `store` identifies the data during that incarnation, and
+//! `now` is the store clock at the reading.
 
 use std::{sync::Arc, time::Duration};
 

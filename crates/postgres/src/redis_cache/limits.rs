@@ -1,13 +1,4 @@
-//! Limits of the Redis cache.
-//!
-//! The limits refer to these mechanisms, which `mod.rs` describes in full:
-//!
-//! - A *fill* stores the result of a cache miss in Redis. It needs the *token* from that miss.
-//! - A *marker* keeps a key out of the cache while the key is being written.
-//! - The *fence* is a record in the backing store, and nodes may use the cache only while it is
-//!   open. A node closes the fence if it cannot set a marker, and all nodes must agree to open it.
-//! - A *lease* is a reading of the fence that a node trusts for a limited time.
-//! - A *heartbeat* is a write to the fence that shows that a node is still running.
+//! Limits of the Redis cache. [The protocol](super) describes the mechanisms to which they refer.
 
 /// The maximum TTL of a cached entry.
 pub(crate) const CACHE_ENTRY_SECONDS: u64 = 300;

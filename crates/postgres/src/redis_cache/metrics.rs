@@ -1,8 +1,5 @@
-//! Metric handles of the cache, which are looked up only once.
-//!
-//! The *fence* is a record in the backing store that says whether cached entries may be used. A
-//! node closes the fence to suspend caching on all nodes. Each closing or opening starts a new
-//! *epoch*.
+//! Metric handles of the cache, which are looked up only once. [The protocol](super) describes the
+//! fence and its epoch.
 
 use metrics::{Counter, Gauge, counter, gauge};
 

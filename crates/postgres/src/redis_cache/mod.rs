@@ -12,26 +12,27 @@
 //! record in the backing store (`crates/storage/src/backing_store.rs`). The fence is either open or
 //! closed, and nodes may use the cache only while it is open. Its *epoch* is a counter that
 //! increases whenever it opens or closes. The fence also names the Redis *instance* in use. An
-//! instance is identified by the run ID of the Redis process and a random ID that is stored in
-//! Redis. A restart or a flush therefore creates a new instance.
+//! instance is one Redis process with its data. It is identified by the run ID of the process and a
+//! random ID that is stored in Redis. A restart or a flush therefore creates a new instance.
 //!
 //! Each node *joins* the fence by registering itself in it, and then reads the fence periodically.
 //! A node trusts each reading for a limited time, which it measures on its monotonic clock. Such a
-//! reading is a *lease* (`lease.rs`).
+//! reading is a *lease* (`lease.rs`). The node also sends *heartbeats*, which are writes to the
+//! fence that show that the node is still running.
 //!
 //! After a cache miss, a node obtains a *fill token* from Redis and reads the key from the backing
-//! store. A *fill* then stores the result in Redis, together with the epoch in which the fill
-//! started. A node serves that result only if it has an unexpired lease that shows the fence open
-//! in the same epoch. The lease is checked when the reply from Redis arrives.
+//! store. The token permits one *fill*, which stores the result in Redis, together with the epoch
+//! in which the fill started. A node serves that result only if it has an unexpired lease that
+//! shows the fence open in the same epoch. The lease is checked when the reply from Redis arrives.
 //!
 //! # Writes and fills
 //!
-//! Before a write reaches the backing store, one script sets an invalidation marker on its keys and
-//! deletes their cached entries and fill tokens (`write_guard.rs`). The marker is removed once the
-//! outcome is known, even if the caller has stopped waiting. If the outcome is unknown, the marker
-//! stays for longer than any transaction can last. A write that ends with an unknown outcome (HTTP
-//! 504) therefore keeps its keys out of the cache, but a write whose client disconnects does not,
-//! because the node still learns the outcome.
+//! Before a write reaches the backing store, one script sets a *marker* on its keys and deletes
+//! their cached entries and fill tokens (`write_guard.rs`). A marker keeps its key out of the
+//! cache. It is removed once the outcome is known, even if the caller has stopped waiting. If the
+//! outcome is unknown, the marker stays for longer than any transaction can last. A write that ends
+//! with an unknown outcome (HTTP 504) therefore keeps its keys out of the cache, but a write whose
+//! client disconnects does not, because the node still learns the outcome.
 //!
 //! A fill succeeds only if the token issued for its cache miss still exists and the key has no
 //! marker. The scripts for misses, fills and markers all fail if the instance has changed since the
@@ -64,11 +65,11 @@
 //!
 //! # Database failover
 //!
-//! A new incarnation of the database server may have an older fence record after a failover, or may
-//! be a copy with different data. Cached entries and fence operations from one incarnation are
-//! therefore invalid in another, and a node rejoins the fence before it writes or serves a hit. A
-//! write that was protected in one incarnation is never performed in another. A lease that was
-//! granted before a failover stays valid until it expires.
+//! A new [incarnation](crate::database) of the database server may have an older fence record after
+//! a failover, or may be a copy with different data. Cached entries and fence operations from one
+//! incarnation are therefore invalid in another, and a node rejoins the fence before it writes or
+//! serves a hit. A write that was protected in one incarnation is never performed in another. A
+//! lease that was granted before a failover stays valid until it expires.
 //!
 //! # Nodes without Redis and failed nodes
 //!

@@ -1,13 +1,12 @@
 //! Reads a single key through the Redis cache, for `CachedStore`.
 //!
-//! A node may use the cache only while it has a valid *lease*, which is a recent confirmation from
-//! the backing store that caching is on. The lease names an *epoch*, which changes whenever caching
-//! is suspended or resumed. A read takes one of three paths:
+//! The node's lease decides whether it may use the cache (see [the protocol](super)). A read takes
+//! one of three paths:
 //!
 //! - Without a valid lease, the read bypasses the cache.
 //! - If Redis has a payload from the lease's epoch that has not expired, the read is a hit.
-//! - Otherwise the read gets a *token* from Redis, reads the backing store, and queues a *fill*
-//!   that caches the result. A write deletes the token, so a stale result is never cached.
+//! - Otherwise the read gets a fill token from Redis, reads the backing store, and queues a fill
+//!   with the result. A write deletes the token, so a stale result is never cached.
 
 use std::{sync::Arc, time::Duration};
 

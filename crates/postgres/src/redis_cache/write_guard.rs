@@ -2,10 +2,9 @@
 //! and passes the resulting guard to the backing store. The backing store calls the guard's
 //! `is_valid_for` and `begin` before it writes, and `end` once the outcome is known.
 //!
-//! A write normally sets a *marker* on its keys in Redis, which keeps them out of the cache until
-//! the guard is dropped. If that is impossible, the write closes the *fence*, a record in the
-//! backing store that turns the cache off for all nodes. The write then waits until their *leases*,
-//! which are their last readings of the open fence, have expired.
+//! A write normally sets markers on its keys, which stay until the guard is dropped. If that is
+//! impossible, the write closes the fence and waits until the leases of all nodes have expired (see
+//! [the protocol](super)).
 
 use std::sync::{
     Arc,

@@ -1,4 +1,5 @@
-//! Opens connections to the database, and cancels their statements.
+//! Opens connections to the database, and cancels their statements. The pool and the commands that
+//! change or examine the database all connect through `ConnectTarget` (`target.rs`).
 
 pub(super) mod cancel;
 pub(super) mod connection_string;

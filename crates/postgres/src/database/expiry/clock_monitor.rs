@@ -1,7 +1,6 @@
 //! Detects and logs jumps of the database's clock. The store clock, which decides expiry, follows a
 //! jump regardless, because the statements of all nodes read the database's clock. However, it
-//! never moves back past the *saved time*, which is stored whenever a node reports an expiry
-//! (`time.rs`).
+//! never moves back past the saved time (`store_clock.rs`).
 
 use std::time::Instant;
 

@@ -1,6 +1,6 @@
 //! Confirms that entries have expired, before a read reports them as missing.
 //!
-//! A writer that read the time earlier may still be updating a *just expired* row as a live entry.
+//! A writer that read the time earlier may still be updating the row as a live entry (`mod.rs`).
 //! A reader therefore takes these steps:
 //!
 //! 1. It saves the expiry time in the database. A writer that locks the row later sees that time

@@ -1,4 +1,4 @@
-//! Removes the idempotency records that are too old or exceed the size limit, for `sweep.rs`.
+//! Removes the idempotency records that are too old or exceed the size limit, for `sweeper.rs`.
 
 use std::time::Duration;
 

@@ -1,8 +1,11 @@
-//! The expiry sweeper, which every node runs. It finds the rows that have expired, has `reclaim.rs`
-//! remove them, and prunes old idempotency records. It also monitors the database's clock, which it
-//! reads anyway.
+//! The expiry sweeper, which every node runs. It reclaims the rows that have expired, and prunes
+//! old idempotency records. It also monitors the database's clock, which it reads anyway.
 //!
-//! A *round* starts about once a second. It continues without a pause while there is a backlog,
+//! To *reclaim* an expired entry, the sweeper turns it into a tombstone with the same revision. A
+//! tombstone has an expiry time too, and is then deleted. A row that is written concurrently is
+//! left unchanged.
+//!
+//! A round starts about once a second. It continues without a pause while there is a backlog,
 //! because the sweeper must keep up with the fastest writer.
 
 use std::{
@@ -99,8 +102,6 @@ impl Sweeper {
     async fn sweep(&mut self) -> Result<Backlog, StoreError> {
         let clock_row = self.clock.query(&self.pool).await?;
         let now = self.clock.read(&clock_row, CLOCK_MICROS)?;
-        // `saved` is a time that is stored in the database. Entries that had expired by then stay
-        // expired, even if the database's clock is set back.
         self.clock_monitor.observe(rows::column(&clock_row, CLOCK_MICROS)?, now.saved);
 
         let oldest_expiry = self.oldest_expiry(now.at).await?;

@@ -23,7 +23,7 @@ pub(crate) fn visibility_of(stored: &StoredRow, now: ClockReading) -> RowVisibil
     }
 
     // Once the saved time has reached the expiry time, setting the clock back cannot revive the
-    // entry (`time.rs`).
+    // entry (`store_clock.rs`).
     let is_expiry_saved = expires_at <= now.saved;
     // No transaction lasts as long as `TOMBSTONE_SECONDS`.
     let have_writers_finished = expires_at.plus_seconds(TOMBSTONE_SECONDS) <= now.at;

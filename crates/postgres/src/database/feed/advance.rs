@@ -1,9 +1,5 @@
 //! Calls the SQL function `kv_advance()`, which gives each transaction that has committed the next
-//! *position* in the change log. A commit is readable only once it has a position. `tail.rs` makes
-//! these calls.
-//!
-//! `retried!` runs a statement on a pooled connection, and repeats the statement once after a
-//! broken connection or a serialization failure.
+//! position in the change log. `tail.rs` makes these calls.
 
 use std::time::Duration;
 

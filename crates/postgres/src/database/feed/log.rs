@@ -1,11 +1,5 @@
-//! Reads a *segment* of the change log, which is a run of consecutive commits with their changes.
-//!
-//! Each commit has a *position*. Positions are consecutive, so a gap means that commits were trimmed
-//! or lost (`StoreError::Purged`). A commit's *stamp* is the time at which it got its position, and
-//! distinguishes commits that got the same position before and after a restore or a failover.
-//!
-//! `retried!` runs a statement on a pooled connection, and repeats the statement once after a
-//! broken connection or a serialization failure.
+//! Reads a [`Segment`] from the tables of the change log. Positions are consecutive, so a gap means
+//! that commits were trimmed or lost (`StoreError::Purged`).
 
 use kvstore_storage::{StoreError, long_work};
 use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Revision};
@@ -34,9 +28,7 @@ pub(super) async fn read_segment(
     until: u64,
     value_prefixes: &[Box<str>],
 ) -> Result<Segment, StoreError> {
-    // In this backend, a cursor's `record` is the position of the last commit that was read
-    // completely, and `changes` is a revision. For example, `record: 7, changes: 42` continues
-    // with the changes of commit 8 that follow revision 42.
+    // `segment.rs` describes what these fields of a cursor mean in this backend.
     let FeedCursor { record, changes: revision, .. } = query.after;
     let after = bigint(record);
     let until = bigint(until);

@@ -4,13 +4,15 @@
 //!
 //! Triggers on `kv` append every change to the table `kv_changes`, together with the ID of its
 //! transaction. A commit group writes only the final state of each key, so the triggers miss its
-//! intermediate changes. The group inserts those changes into the log directly (`plan/mod.rs`).
+//! intermediate changes. The group inserts those changes into the log directly
+//! (`writes/plan/mod.rs`).
 //!
 //! A sequence cannot serve as the cursor, because transactions commit in a different order than
 //! they draw their numbers. Instead, the SQL function `kv_advance()` numbers transactions after
-//! they have committed, and stores these *positions* in `kv_commits`. It finds new commits by
-//! comparing its snapshot with that of the previous call. Writers therefore share no lock, and an
-//! open transaction delays no other. Any node may call the function.
+//! they have committed, and stores these *positions* in `kv_commits`. A commit is readable only
+//! once it has a position. The function finds new commits by comparing its snapshot with that of
+//! the previous call. Writers therefore share no lock, and an open transaction delays no other. Any
+//! node may call the function.
 //!
 //! The commits that one call finds are ordered by their last *step*, a number that each
 //! statement draws from a sequence. A transaction draws its steps while it holds its row locks, so
@@ -25,9 +27,10 @@
 //!
 //! # Cursors
 //!
-//! A cursor contains the position of a commit and the timestamp at which that commit was numbered.
-//! If the commit's row is missing or has a different timestamp, the cursor is rejected. This one
-//! rule covers retention, other stores, restores, and failovers that lose commits.
+//! A cursor contains the position of a commit and its *stamp*, which is the time at which the
+//! commit was numbered. If the commit's row is missing or has a different stamp, the cursor is
+//! rejected. This one rule covers retention, other stores, restores, and failovers that lose
+//! commits.
 //!
 //! # Readers
 //!

@@ -1,5 +1,4 @@
-//! Lets the readers of a node share its *calls* of the SQL function `kv_advance()`, which numbers
-//! the new commits of the change log and thereby makes them readable.
+//! Lets the readers of a node share its calls of `kv_advance()`.
 //!
 //! The task in `tail.rs` makes one call at a time. A call that is already running may have missed a
 //! write that was acknowledged a moment ago. A reader that must see such writes therefore passes the

@@ -8,9 +8,9 @@
 //! 2. It reads the values that `missing_values` lists from the database.
 //! 3. It calls `finish`.
 //!
-//! A cursor names the last commit that was read completely. Its field `changes` is not a count in
-//! this backend. It is the last revision that was read from the following commit, or 0 if there is
-//! none. For example, if that commit has the batches 7, 8 and 9, `changes: 8` resumes at batch 9.
+//! The field `changes` of a cursor is a revision in this backend, and not a count (`segment.rs`).
+//! For example, if a partly read commit has the batches 7, 8 and 9, `changes: 8` resumes at batch
+//! 9.
 
 use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{

@@ -1,8 +1,6 @@
 //! Reads one page of changes without waiting, for `reader.rs`. The page comes from the recent
-//! commits in memory if they include the cursor, and from the tables otherwise.
-//!
-//! The `record` of a cursor is the position of the last commit that was read completely. A *segment*
-//! is a run of consecutive commits.
+//! commits in memory if they include the cursor, and from the tables otherwise. `segment.rs`
+//! describes the fields of a cursor.
 
 use std::sync::Arc;
 

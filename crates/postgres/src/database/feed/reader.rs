@@ -1,8 +1,8 @@
 //! Defines `ChangeFeed`, which searches the change log for a reader and waits for new changes.
 //!
-//! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. A
-//! background task, the *tail*, makes these calls. Before a read concludes that there are no
-//! changes, it therefore waits for the next call to start and to finish.
+//! A commit is readable only after `kv_advance()` has numbered it. Before a read concludes that
+//! there are no changes, it therefore waits for [`LogTail`] to start and to finish its next call of
+//! that function.
 
 use std::{sync::Arc, time::Duration};
 

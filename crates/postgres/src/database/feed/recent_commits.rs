@@ -1,5 +1,5 @@
 //! The most recent commits of the change log, which a node keeps in memory for its waiting readers.
-//! `tail.rs` adds one *segment*, which is a run of consecutive commits, for each poll of the log.
+//! `tail.rs` adds one [`Segment`] for each poll of the log.
 
 use std::{collections::VecDeque, sync::Arc};
 

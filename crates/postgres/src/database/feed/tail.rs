@@ -1,9 +1,8 @@
 //! Defines `LogTail`, the task that follows the end of the change log for all readers of a node.
 //!
-//! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. The
-//! task makes such a call whenever a reader requests one. While readers are waiting for changes, it
-//! also polls the log and keeps the recent commits in memory, so that the load on the database does
-//! not grow with the number of readers.
+//! The task calls `kv_advance()` whenever a reader requests that, which makes new commits readable.
+//! While readers are waiting for changes, it also polls the log and keeps the recent commits in
+//! memory, so that the load on the database does not grow with the number of readers.
 
 use std::time::Duration;
 

@@ -49,8 +49,8 @@ impl ConnectionLimiter {
         timeout_at(until, Arc::clone(&self.0.permits).acquire_owned()).await.ok()?.ok()
     }
 
-    /// Lowers the limit toward the number of `open` connections, because the holder of `permit` could
-    /// not open another one. The longer that attempt took, the later the next one is made.
+    /// Lowers the limit toward the number of `open` connections, because the holder of `permit`
+    /// could not open another one. The longer that attempt took, the later the next one is made.
     pub(super) fn shrink(&self, permit: DatabasePermit, open: usize, attempt_time: Duration) {
         let mut withheld = self.0.withheld.lock();
         let current_limit = self.0.capacity.saturating_sub(withheld.count);

@@ -1,5 +1,8 @@
 //! The connection pool, from which requests borrow a `PooledConnection`, and the macro `retried!`,
 //! which runs a single statement on such a connection.
+//!
+//! The pool uses `deadpool` directly instead of its PostgreSQL wrapper, because each connection has
+//! its own prepared statements and a task that counts the server's warnings.
 
 pub(super) mod availability;
 pub(super) mod connection;

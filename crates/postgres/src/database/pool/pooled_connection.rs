@@ -105,8 +105,8 @@ impl PooledConnection {
         }
     }
 
-    /// Closes this connection and all others. If their server has failed silently, each of them would
-    /// otherwise cost another timeout.
+    /// Closes this connection and all others. If their server has failed silently, each of them
+    /// would otherwise cost another timeout.
     pub(crate) fn record_timeout(&mut self) {
         self.must_close = true;
         self.pool_state().invalidate_all();

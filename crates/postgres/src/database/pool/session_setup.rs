@@ -1,10 +1,8 @@
-//! Prepares the server session of a new connection, for `connection_manager.rs`. It checks the role
+//! Prepares the server session of a new connection, for `manager.rs`. It checks the role
 //! and the schema, applies the settings, detects the features of the table and prepares the
 //! statements.
 //!
-//! In *session* mode, a connection keeps its server session, with its settings and prepared
-//! statements. A *transaction pooler*, such as PgBouncer, may use another session for each
-//! transaction. The table is *distributed* if the Citus extension has sharded it across workers.
+//! Whether the session keeps its settings and prepared statements depends on the [`PoolingMode`].
 
 use std::{
     sync::{
@@ -48,7 +46,7 @@ pub(super) struct SessionSetup {
 
 /// The properties and statements of a newly configured session.
 pub(super) struct PreparedSession {
-    /// The start time of the database server, which identifies its current run.
+    /// The incarnation of the database server.
     pub(super) server: i64,
     pub(super) is_distributed: bool,
     pub(super) statements: Arc<Statements>,

@@ -14,8 +14,7 @@ pub(super) struct PoolState {
     pub(super) availability: DatabaseAvailability,
     pub(super) features: DatabaseFeatures,
     generation: AtomicU64,
-    /// The server incarnations seen so far. An incarnation is one run of a database server, and is
-    /// identified by its start time in microseconds.
+    /// The server incarnations seen so far, as their start times in microseconds.
     servers: Mutex<Vec<i64>>,
 }
 

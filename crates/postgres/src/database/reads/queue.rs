@@ -17,7 +17,7 @@ use crate::database::limits::{DATABASE_READ_GROUP_KEYS_MAX, DATABASE_READ_GROUPS
 const QUEUED_READS_PER_TASK: usize = DATABASE_READ_GROUP_KEYS_MAX / 4;
 
 /// The result of a combined read for one key.
-pub(super) enum BatchedRead {
+pub(super) enum CombinedRead {
     Read(Option<Entry>),
     /// The key must be read individually, because its value is large or it has just expired.
     ReadIndividually {
@@ -28,7 +28,7 @@ pub(super) enum BatchedRead {
 pub(super) struct ReadWaiter {
     pub(super) key: Key,
     pub(super) projection: Projection,
-    pub(super) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
+    pub(super) reply: oneshot::Sender<Result<CombinedRead, StoreError>>,
 }
 
 #[derive(Default)]

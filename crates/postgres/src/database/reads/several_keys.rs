@@ -45,8 +45,7 @@ pub(crate) enum ReadSource<'a> {
 /// The rows of a read, without those of missing keys.
 struct ClassifiedRows {
     live: HashMap<Key, Entry>,
-    /// The keys that expired so recently that a writer may still treat them as live.
-    /// `confirm_expired` waits for such writers, and checks that the keys are unchanged.
+    /// The keys that count as missing once `confirm_expired` has found them unchanged.
     just_expired: JustExpired,
     /// The live keys whose media types must be verified against their values (`json_tag.rs`).
     unverified: Vec<Key>,

@@ -1,5 +1,5 @@
-//! Combines concurrent single-key reads into one statement, because the cost of a read is mostly
-//! per statement and not per row.
+//! Reads single keys. Concurrent reads are combined into one statement, because the cost of a read
+//! is mostly per statement and not per row.
 //!
 //! If no statement is in flight, a read is sent immediately. Otherwise reads accumulate, and the
 //! next task that finishes its statement picks them up. A statement is always sent after its reads
@@ -8,6 +8,8 @@
 //!
 //! The shared statement returns only small values. A key is read again with its own statement
 //! (`ReadIndividually`) if its value is needed but missing from the row, or if it has just expired.
+//! If that statement also finds it just expired, the row is read once more with a share lock
+//! (`expiry/mod.rs`).
 
 use std::{convert::identity, sync::Arc, time::Duration};
 
@@ -20,7 +22,7 @@ use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
 use tokio_postgres::Row;
 
-use super::queue::{BatchedRead, ReadQueue, ReadWaiter};
+use super::queue::{CombinedRead, ReadQueue, ReadWaiter};
 use crate::database::{
     errors::query::{QueryError, is_database_read_only, response_timeout_error},
     expiry::{
@@ -83,15 +85,15 @@ impl KeyReader {
         };
 
         match (read, projection) {
-            (BatchedRead::Read(None), _) => Ok(None),
-            (BatchedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
-            (BatchedRead::Read(Some(entry)), Projection::Full) => {
+            (CombinedRead::Read(None), _) => Ok(None),
+            (CombinedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
+            (CombinedRead::Read(Some(entry)), Projection::Full) => {
                 Ok(Some(reserve_for_entry(&self.budget, entry)?))
             }
-            (BatchedRead::ReadIndividually { .. }, Projection::Header) => {
+            (CombinedRead::ReadIndividually { .. }, Projection::Header) => {
                 self.read_individually(key, projection).await
             }
-            (BatchedRead::ReadIndividually { value_len }, Projection::Full) => {
+            (CombinedRead::ReadIndividually { value_len }, Projection::Full) => {
                 let reservation = ValueReservation::reserve(&self.budget, key, value_len)?;
                 let Some(mut entry) = self.read_individually(key, projection).await? else {
                     return Ok(None);
@@ -102,41 +104,40 @@ impl KeyReader {
         }
     }
 
-    async fn read_group(&self, group: Vec<ReadWaiter>) {
-        match self.query_group(&group).await {
+    async fn read_combined(&self, waiters: Vec<ReadWaiter>) {
+        match self.query_combined(&waiters).await {
             Ok(results) => {
-                for (waiter, result) in group.into_iter().zip(results) {
+                for (waiter, result) in waiters.into_iter().zip(results) {
                     // The caller may have stopped waiting.
                     let _ = waiter.reply.send(result);
                 }
             }
             Err(error)
-                if group.len() > 1
+                if waiters.len() > 1
                     && error.may_affect_only_some_keys(self.pool.features().is_distributed()) =>
             {
                 // Read each key separately, so that one bad row or shard does not fail all reads.
-                let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
+                let reads = waiters.into_iter().map(|waiter| self.read_combined(vec![waiter]));
                 Box::pin(join_all(reads)).await;
             }
             Err(error) => {
                 let error = error.into_store_error();
-                for waiter in group {
+                for waiter in waiters {
                     let _ = waiter.reply.send(Err(error.clone()));
                 }
             }
         }
     }
 
-    async fn query_group(
+    async fn query_combined(
         &self,
-        group: &[ReadWaiter],
-    ) -> Result<Vec<Result<BatchedRead, StoreError>>, QueryError> {
-        let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
-        let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
+        waiters: &[ReadWaiter],
+    ) -> Result<Vec<Result<CombinedRead, StoreError>>, QueryError> {
+        let names: Vec<_> = waiters.iter().map(|waiter| waiter.key.as_str()).collect();
+        let needs_values = waiters.iter().any(|waiter| waiter.projection == Projection::Full);
         let inline_max =
             if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { NO_INLINE_VALUES };
-        // `retried!` runs the query on a connection from the pool, which it names `pooled`.
-        // `identity` leaves the error as a `QueryError`, which `read_group` needs to examine.
+        // `identity` leaves the error as a `QueryError`, which `read_combined` needs to examine.
         let rows = retried!(self.pool, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
 
         let mut found = foldhash::HashMap::default();
@@ -144,21 +145,21 @@ impl KeyReader {
             found.insert(rows::column::<&str>(row, rows::KEY)?, row);
         }
 
-        let results = group.iter().map(|waiter| match found.get(waiter.key.as_str()) {
+        let results = waiters.iter().map(|waiter| match found.get(waiter.key.as_str()) {
             Some(row) => self.result_from_row(waiter, row),
-            None => Ok(BatchedRead::Read(None)),
+            None => Ok(CombinedRead::Read(None)),
         });
         Ok(results.collect())
     }
 
-    fn result_from_row(&self, waiter: &ReadWaiter, row: &Row) -> Result<BatchedRead, StoreError> {
+    fn result_from_row(&self, waiter: &ReadWaiter, row: &Row) -> Result<CombinedRead, StoreError> {
         let stored = rows::stored(row)?;
         let header = stored.header;
         let now = self.clock.at(rows::column(row, ENTRY_CLOCK)?);
 
-        let read_individually = BatchedRead::ReadIndividually { value_len: header.value_len };
+        let read_individually = CombinedRead::ReadIndividually { value_len: header.value_len };
         match visibility_of(&stored, now) {
-            RowVisibility::Missing => return Ok(BatchedRead::Read(None)),
+            RowVisibility::Missing => return Ok(CombinedRead::Read(None)),
             // A writer may still treat this entry as live, so the row does not prove its absence.
             RowVisibility::JustExpired => return Ok(read_individually),
             RowVisibility::Live => {}
@@ -176,7 +177,7 @@ impl KeyReader {
                 rows::entry(row, rows::key(row)?, header, Some(value))?
             }
         };
-        Ok(BatchedRead::Read(Some(entry)))
+        Ok(CombinedRead::Read(Some(entry)))
     }
 
     /// Reads one key with its own statement.
@@ -261,8 +262,8 @@ struct ReadTask {
 impl ReadTask {
     async fn run(mut self) {
         while !self.is_finished {
-            let group = self.reader.queue.take();
-            self.reader.read_group(group).await;
+            let waiters = self.reader.queue.take();
+            self.reader.read_combined(waiters).await;
             self.is_finished = !self.reader.queue.should_continue();
         }
     }

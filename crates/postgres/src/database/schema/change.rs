@@ -1,5 +1,6 @@
 //! Runs a change of the schema while other nodes keep using the tables. The change runs in one
-//! transaction that holds an advisory lock, so nodes that start at the same time wait for each other.
+//! transaction that holds an advisory lock, so nodes that start at the same time wait for each
+//! other.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 //! The list of schema migrations, and the adapter through which the `refinery` library runs them for
-//! `schema.rs`.
+//! `mod.rs`.
 
 use refinery_core::{
     AsyncMigrate, Migration, Runner, Target,

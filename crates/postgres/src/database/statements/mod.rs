@@ -31,8 +31,8 @@ macro_rules! sql_file {
     };
 }
 
-/// Defines `Statements`, with one field for each name. For example, the field `read` is the statement
-/// in `sql/read.sql`.
+/// Defines `Statements`, with one field for each name. For example, the field `read` is the
+/// statement in `sql/read.sql`.
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {

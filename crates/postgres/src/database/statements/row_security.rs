@@ -2,9 +2,10 @@
 //! security by leaving rows out, so a node would report stored keys as missing.
 //!
 //! A connection is refused if rows are hidden from its role. Row-level security can also be enabled
-//! while a connection is open. In a session, `row_security = off` then turns it into an error. Behind
-//! a transaction pooler, each query has a [guard](guarded) that does the same. Neither works if the
-//! role is subject to policies that allow every row, so such a connection repeats the check instead.
+//! while a connection is open. In a session, `row_security = off` then turns it into an error.
+//! Behind a transaction pooler, each query has a [guard](guarded) that does the same. Neither works
+//! if the role is subject to policies that allow every row, so such a connection repeats the check
+//! instead.
 
 use std::borrow::Cow;
 

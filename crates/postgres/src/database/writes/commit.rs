@@ -1,15 +1,19 @@
-//! Writes the *plan* of a commit group, which lists the rows that result from its write batches.
+//! Writes the plan of a commit group.
 //!
 //! The plan is based on a snapshot that was read without locks, so it may be out of date. The
 //! transaction therefore has three steps:
 //!
-//! 1. It sends BEGIN and the upserts, which skip any row that another writer has changed.
+//! 1. It sends BEGIN and the upserts in one round trip. The upserts skip any row that another
+//!    writer has changed.
 //! 2. It checks that no row was skipped and that the plan's time limits have not passed. Otherwise
 //!    it rolls back, and the caller may retry with a new snapshot.
-//! 3. It commits (`commit_outcome.rs`).
+//! 3. It commits.
 //!
 //! A plan that needs only one upsert is normally written by a single autocommit statement instead.
-//! A plan's *deadline* is the earliest expiry among the entries that it treats as live.
+//!
+//! Once the statement that commits has been sent, the outcome of the write is unknown unless the
+//! database gives a clear response. A warning also makes the outcome unknown, because the database
+//! sends one if a synchronous standby has not confirmed the commit.
 
 use std::{
     sync::Arc,
@@ -24,7 +28,7 @@ use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 
 use super::{
     parameters::{RecordArrays, RowArrays},
-    plan::{CommitPlan, DatabaseSnapshot},
+    plan::{CommitPlan, GroupSnapshot},
     upsert::upsert,
 };
 use crate::database::{
@@ -70,7 +74,7 @@ impl Committer {
         &self,
         mut pooled: PooledConnection,
         plan: &CommitPlan<'_>,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
     ) -> Result<(), AttemptFailure> {
         let rows = plan.rows();
         let records = plan.records();
@@ -87,7 +91,7 @@ impl Committer {
             // The clock query also identifies the server. A connection without session settings
             // goes through a transaction pooler or to Citus, and a pooler may have switched to a
             // different server since the snapshot was read.
-            needs_clock: plan.deadline.is_some() || !pooled.has_session_settings(),
+            needs_clock: plan.earliest_expiry.is_some() || !pooled.has_session_settings(),
         };
 
         if let Some(only_upsert) = request.only_upsert()
@@ -125,10 +129,10 @@ impl Committer {
     }
 
     /// Returns whether a plan that needs only one upsert may be written without a transaction. A
-    /// plan with a deadline needs a transaction, because the time must be checked again before the
-    /// commit.
+    /// plan that treats an expiring entry as live needs a transaction, because the time must be
+    /// checked again before the commit.
     fn may_autocommit(&self, pooled: &PooledConnection, plan: &CommitPlan<'_>) -> bool {
-        plan.deadline.is_none()
+        plan.earliest_expiry.is_none()
             && !pooled.in_transaction()
             && !self.is_contended()
             && pooled.has_session_settings()
@@ -192,7 +196,7 @@ impl Committer {
     fn is_plan_stale(
         &self,
         plan: &CommitPlan<'_>,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
         clock: Option<&Row>,
     ) -> Result<bool, StoreError> {
         let Some(clock) = clock else { return Ok(false) };
@@ -205,7 +209,7 @@ impl Committer {
 
         let is_other_server = server != snapshot.server;
         let is_late = database_micros > snapshot.latest_arrival;
-        let has_entry_expired = plan.deadline.is_some_and(|deadline| store_time >= deadline);
+        let has_entry_expired = plan.earliest_expiry.is_some_and(|expiry| store_time >= expiry);
         Ok(is_other_server || is_late || has_entry_expired)
     }
 }

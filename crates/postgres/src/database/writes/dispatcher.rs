@@ -1,8 +1,8 @@
-//! The task behind `WriteQueue`. It receives the queued batches, lets `write_scheduler/mod.rs` form
-//! them into groups, and runs one task for each group.
+//! The task behind `WriteQueue`. It receives the queued batches, lets `WriteScheduler` form them
+//! into groups, and runs one task for each group.
 //!
-//! A caller that expects to write again right after its commit gets a *hold* on its group. Batches
-//! of such callers wait for all holds, so that they share a commit (`commit_holds.rs`).
+//! The batches of callers that expect to write again wait for each other, so that they share a
+//! commit (`holds.rs`).
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

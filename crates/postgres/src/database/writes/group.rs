@@ -3,17 +3,16 @@
 //! the database rejects the group, its batches are written individually. Every batch receives
 //! exactly one result.
 //!
-//! A *round* makes several *attempts*, each with a new snapshot. For a group of several batches,
-//! the retries escalate as follows:
+//! Each attempt reads a new snapshot. For a group of several batches, the retries escalate as
+//! follows:
 //!
 //! 1. The whole group gets `DATABASE_ATTEMPTS_MAX` attempts without locks.
 //! 2. Each batch then gets as many attempts on its own, still without locks.
 //! 3. The batch then locks its rows before it reads them, until it has made
 //!    `DATABASE_SINGLE_BATCH_ATTEMPTS_MAX` attempts on its own.
 //!
-//! A successful attempt can *defer* a batch that changes nothing and depends both on keys that
-//! earlier batches changed and on other keys (`plan/mod.rs`). Deferred batches form the next round.
-//! The first batch has no earlier batches, so the rounds end.
+//! A successful attempt can defer some batches (`plan/mod.rs`), which then form a new group. The
+//! first batch of a group is never deferred, so each new group is smaller.
 
 use std::sync::Arc;
 
@@ -57,8 +56,7 @@ impl GroupedBatch {
         self.reply.is_closed() || self.deadline < BootInstant::now()
     }
 
-    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation
-    /// (one run of the database server).
+    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation.
     pub(super) fn is_guard_valid(&self, server: u64) -> bool {
         self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
     }
@@ -107,26 +105,26 @@ impl GroupWriter {
         }
     }
 
-    pub(crate) async fn write(&self, group: Vec<GroupedBatch>) {
+    pub(super) async fn write(&self, group: Vec<GroupedBatch>) {
         let mut remaining = group;
         while !remaining.is_empty() {
-            remaining = self.write_round(remaining).await;
+            remaining = self.write_or_defer(remaining).await;
         }
     }
 
-    /// Writes a group and returns the batches that were deferred to the next round. Each round
-    /// completes at least the first batch.
-    async fn write_round(&self, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+    /// Writes a group and returns the batches that were deferred. At least the first batch
+    /// completes.
+    async fn write_or_defer(&self, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
         let is_single = group.len() == 1;
         let attempts_max =
             if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
 
         match self.attempt_repeatedly(&mut group, attempts_max).await {
-            RoundOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
-            RoundOutcome::NoBatchLeft => {}
-            RoundOutcome::Failed(error) => fail_all(group, &error),
-            RoundOutcome::GaveUp(error) if is_single => fail_all(group, &error),
-            RoundOutcome::GaveUp(_) => {
+            GroupOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
+            GroupOutcome::NoBatchLeft => {}
+            GroupOutcome::Failed(error) => fail_all(group, &error),
+            GroupOutcome::GaveUp(error) if is_single => fail_all(group, &error),
+            GroupOutcome::GaveUp(_) => {
                 for pending in group {
                     Box::pin(self.write(vec![pending])).await;
                 }
@@ -139,17 +137,17 @@ impl GroupWriter {
         &self,
         group: &mut Vec<GroupedBatch>,
         attempts_max: u32,
-    ) -> RoundOutcome {
+    ) -> GroupOutcome {
         let mut failed_attempts = 0;
         loop {
             *group = self.still_writable(std::mem::take(group));
             if group.is_empty() {
-                return RoundOutcome::NoBatchLeft;
+                return GroupOutcome::NoBatchLeft;
             }
 
             let error = match self.attempt(group, lock_mode(failed_attempts)).await {
-                Ok(decisions) => return RoundOutcome::Committed(decisions),
-                Err(AttemptFailure::Final(error)) => return RoundOutcome::Failed(error),
+                Ok(decisions) => return GroupOutcome::Committed(decisions),
+                Err(AttemptFailure::Final(error)) => return GroupOutcome::Failed(error),
                 Err(AttemptFailure::Retryable(error)) => error,
                 // After a restart of a Citus worker, the first statement on each connection fails.
                 Err(AttemptFailure::BatchSpecific(error))
@@ -157,19 +155,19 @@ impl GroupWriter {
                 {
                     error
                 }
-                Err(AttemptFailure::BatchSpecific(error)) => return RoundOutcome::GaveUp(error),
+                Err(AttemptFailure::BatchSpecific(error)) => return GroupOutcome::GaveUp(error),
             };
 
             failed_attempts += 1;
             if failed_attempts == attempts_max {
-                return RoundOutcome::GaveUp(error);
+                return GroupOutcome::GaveUp(error);
             }
         }
     }
 
-    /// Returns the batches that may still be written, and fails the others as not applied. A write must
-    /// not take effect long after its caller received an unknown outcome, because the caller may have
-    /// read the key and moved on.
+    /// Returns the batches that may still be written, and fails the others as not applied. A write
+    /// must not take effect long after its caller received an unknown outcome, because the caller
+    /// may have read the key and moved on.
     fn still_writable(&self, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
         let server = self.pool.server();
         let (still_writable, unwritable): (Vec<_>, Vec<_>) =
@@ -197,8 +195,8 @@ impl GroupWriter {
         let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
         let (pooled, snapshot) = self.snapshot_reader.read(&batches, lock_mode).await?;
 
-        // Reading the snapshot took time and may have reached a new server. The next attempt drops the
-        // batches that may no longer be written.
+        // Reading the snapshot took time and may have reached a new server. The next attempt drops
+        // the batches that may no longer be written.
         if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
             if pooled.in_transaction() {
                 roll_back(pooled).await;
@@ -229,7 +227,7 @@ impl GroupWriter {
     }
 }
 
-enum RoundOutcome {
+enum GroupOutcome {
     Committed(Vec<BatchDecision>),
     /// Every batch was abandoned or lost its cache guard, and has received an error.
     NoBatchLeft,

@@ -1,4 +1,4 @@
-//! Lets the batches of busy keys share one commit, for `write_worker.rs`.
+//! Lets the batches of busy keys share one commit, for `dispatcher.rs`.
 //!
 //! A batch *has a successor* if its caller expects to write again right after the commit. The group
 //! of such a batch gets a *hold*, which lasts until the callers have released it or a short time has

@@ -1,8 +1,8 @@
 //! Defines `PlannedKey`, the state of one key while `plan/mod.rs` evaluates the batches of a commit
 //! group, and the row that the commit writes for that key.
 //!
-//! A *tombstone* is a row without a value. It gives a missing key a revision, so that the commit can
-//! detect a concurrent write of that key.
+//! A missing key is written as a tombstone, so that the commit can detect a concurrent write of
+//! that key.
 
 use kvstore_types::{Header, Key, Revision, Timestamp, Value};
 

@@ -1,8 +1,6 @@
-//! The entry point for writes to PostgreSQL. It queues each batch for `write_worker.rs`, which
-//! commits the batches in groups, and waits for the result.
-//!
-//! Each queued batch has a *claim*, which is decided once. Either a group takes the batch, or its
-//! caller withdraws it. A withdrawn batch is therefore never applied.
+//! The entry point for writes to PostgreSQL. It queues each batch for `dispatcher.rs`, which
+//! commits the batches in groups, and waits for the result. Until a group takes the batch, its
+//! caller can still withdraw it (`claim.rs`).
 
 use std::{
     sync::{

@@ -116,8 +116,7 @@ impl Restorer {
         let result = with_response_timeout(lock_and_read(&pooled, batch)).await;
         let response = pooled.check_result(result)?;
 
-        // `server` identifies the current run of the database server. The guard's protection holds
-        // only for the run in which the guard was created.
+        // The guard's protection holds only for the server incarnation in which it was created.
         let server = rows::number(&response.clock, CLOCK_SERVER).map_err(AttemptFailure::Final)?;
         let is_late = until < BootInstant::now();
         if is_late || guard.is_some_and(|guard| !guard.is_valid_for(server)) {

@@ -1,9 +1,13 @@
-//! Reads the snapshot against which a *commit group* is evaluated. A commit group is a list of
-//! write batches that are committed together. Each batch gets one revision from a PostgreSQL
-//! sequence, and that revision must be higher than the revisions of the rows that it replaces.
+//! Reads the snapshot against which a commit group is evaluated. Each batch gets one revision from
+//! a PostgreSQL sequence, and that revision must be higher than the revisions of the rows that it
+//! replaces.
 //!
 //! One round trip of pipelined statements reads the rows, the idempotency records and the clock,
-//! and allocates revisions. If the group patches values, another round trip reads those values.
+//! and allocates revisions. If the group patches values, another round trip reads those values
+//! (`patched_values.rs`).
+//!
+//! The rows are read first. A missing idempotency record was therefore also missing when the rows
+//! were read, and the new revisions are higher than those of the rows.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -13,7 +17,7 @@ use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
 use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::{
-    commit::roll_back_after_error, patched_values::read_patched_values, plan::DatabaseSnapshot,
+    commit::roll_back_after_error, patched_values::read_patched_values, plan::GroupSnapshot,
 };
 use crate::database::{
     errors::query::{AttemptFailure, QueryError, conflict},
@@ -71,7 +75,7 @@ impl SnapshotReader {
         &self,
         batches: &[&WriteBatch],
         lock_mode: LockMode,
-    ) -> Result<(PooledConnection, DatabaseSnapshot), AttemptFailure> {
+    ) -> Result<(PooledConnection, GroupSnapshot), AttemptFailure> {
         let request = SnapshotRequest::new(batches);
 
         let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
@@ -112,7 +116,7 @@ impl SnapshotReader {
         Ok((pooled, snapshot))
     }
 
-    fn build_snapshot(&self, response: &SnapshotResponse) -> Result<DatabaseSnapshot, StoreError> {
+    fn build_snapshot(&self, response: &SnapshotResponse) -> Result<GroupSnapshot, StoreError> {
         let SnapshotResponse { headers, records, allocation } = response;
 
         let database_micros: i64 = rows::column(allocation, CLOCK_MICROS)?;
@@ -124,7 +128,7 @@ impl SnapshotReader {
         let rows = rows::stored_by_key(headers)?;
         let records = records.iter().map(idempotency_record).collect::<Result<_, _>>()?;
 
-        Ok(DatabaseSnapshot {
+        Ok(GroupSnapshot {
             now,
             rows,
             values: HashMap::new(),
@@ -140,7 +144,7 @@ impl SnapshotReader {
     /// sequence on this server for a rollback (`revisions.rs`).
     fn may_reissue_revisions(
         &self,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
         greatest_stored: Option<Revision>,
         allocation: &Row,
     ) -> Result<bool, AttemptFailure> {

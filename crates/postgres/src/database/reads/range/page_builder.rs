@@ -1,4 +1,4 @@
-//! Assembles one page of a key range from the rows that `read_range.rs` has queried.
+//! Assembles one page of a key range from the rows that `RangeReader` has queried.
 //!
 //! Each row is *examined*, but only the live entries that match the filter become part of the page.
 //! The page ends when it reaches a limit on its entries, its examined rows, its memory or its time.
@@ -112,7 +112,7 @@ impl PageBuilder {
             return Ok(PageProgress::Complete);
         }
 
-        // The statement skips tombstones, which are the rows of deleted keys, until the page's time
+        // The statement skips tombstones until the page's time
         // is over. A returned tombstone therefore ends the page.
         if has_tombstone {
             self.end_after_last_examined();

@@ -1,4 +1,4 @@
-//! Defines `PageQuery`, the statement that returns the next rows of a key range for `read_range.rs`.
+//! Defines `PageQuery`, the statement that returns the next rows of a key range .
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Reads the values of a page whose headers have already been read, for `page_builder.rs`.
 //!
-//! Headers and values normally come from one snapshot. If Citus has *distributed* the table, there
-//! is no common snapshot, so an entry can change in between and must then be read again.
+//! Headers and values normally come from one snapshot. The shards of a distributed table have no
+//! common snapshot, so an entry can change in between and must then be read again.
 
 use std::{collections::HashMap, time::Instant};
 

@@ -1,8 +1,7 @@
 //! Defines `CommitPlan`, the result of evaluating a commit group before anything is written.
 //!
-//! A *group* consists of several *batches*, each of which is one atomic write. They are evaluated in
-//! order against a *snapshot* of their rows, and each sees the changes of the previous ones. The
-//! snapshot is usually read without locks, so each outcome must be valid at one point in time:
+//! The group's snapshot is usually read without locks, so each outcome must be valid at one point
+//! in time:
 //!
 //! - A batch that writes is valid at the commit. All of its keys are written on the condition that
 //!   their revisions have not changed, even the keys that it only checks or found missing.
@@ -20,7 +19,7 @@ use super::planned_key::{BatchVersion, FinalRow, NO_REVISION, OverwrittenChange,
 use crate::database::{rows::StoredRow, store_clock::ClockReading};
 
 /// The database state against which a group is evaluated.
-pub(super) struct DatabaseSnapshot {
+pub(super) struct GroupSnapshot {
     pub(super) now: ClockReading,
     pub(super) rows: HashMap<Key, StoredRow>,
     /// The values of the rows that the group patches.
@@ -28,7 +27,7 @@ pub(super) struct DatabaseSnapshot {
     pub(super) records: HashMap<String, IdempotencyRecord>,
     /// One new revision for each batch. All are higher than every revision in `rows`.
     pub(super) revisions: Vec<Revision>,
-    /// The incarnation (one run of the database server) from which the snapshot was read.
+    /// The server incarnation from which the snapshot was read.
     pub(super) server: u64,
     /// The latest time at which a write based on this snapshot may reach the database, in
     /// microseconds on the database's clock.
@@ -62,7 +61,7 @@ pub(super) struct CommitPlan<'a> {
     pub(super) outcomes: Vec<BatchDecision>,
     /// The earliest expiry among the entries that were treated as live. The group must commit
     /// before this time.
-    pub(super) deadline: Option<Timestamp>,
+    pub(super) earliest_expiry: Option<Timestamp>,
     /// The highest revision among the batches that write anything.
     pub(super) highest_revision: Option<Revision>,
 }
@@ -70,7 +69,7 @@ pub(super) struct CommitPlan<'a> {
 impl<'a> CommitPlan<'a> {
     pub(super) fn new(
         batches: impl Iterator<Item = &'a WriteBatch>,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
     ) -> Self {
         let mut plan = Self {
             states: BTreeMap::new(),
@@ -78,7 +77,7 @@ impl<'a> CommitPlan<'a> {
             overwritten: Vec::new(),
             now: snapshot.now,
             outcomes: Vec::with_capacity(snapshot.revisions.len()),
-            deadline: None,
+            earliest_expiry: None,
             highest_revision: None,
         };
 
@@ -94,7 +93,7 @@ impl<'a> CommitPlan<'a> {
         &mut self,
         batch: &'a WriteBatch,
         revision: Revision,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
     ) -> BatchDecision {
         let (mut current, stamp) = self.load_keys(batch, snapshot);
         self.hide_premature_expiry(&mut current, stamp);
@@ -143,7 +142,7 @@ impl<'a> CommitPlan<'a> {
     fn load_keys(
         &mut self,
         batch: &'a WriteBatch,
-        snapshot: &DatabaseSnapshot,
+        snapshot: &GroupSnapshot,
     ) -> (Vec<Option<Header>>, Timestamp) {
         let mut stamp = self.now.at;
         let mut current = Vec::with_capacity(batch.items().len());
@@ -172,7 +171,7 @@ impl<'a> CommitPlan<'a> {
     }
 
     /// Returns the value of a key after the batches evaluated so far.
-    fn value_of(&self, key: &Key, snapshot: &DatabaseSnapshot) -> Result<Value, ValueNotLoaded> {
+    fn value_of(&self, key: &Key, snapshot: &GroupSnapshot) -> Result<Value, ValueNotLoaded> {
         let changed = self.states.get(key).and_then(PlannedKey::written_value);
         changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(ValueNotLoaded)
     }
@@ -232,7 +231,7 @@ impl<'a> CommitPlan<'a> {
 
         // The plan treats the stored entry as live, so the group must commit before it expires.
         if let Some(expires_at) = state.upcoming_expiry(self.now) {
-            self.deadline = Some(self.deadline.unwrap_or(expires_at).min(expires_at));
+            self.earliest_expiry = Some(self.earliest_expiry.unwrap_or(expires_at).min(expires_at));
         }
         state.mark_for_write(version, self.now);
     }

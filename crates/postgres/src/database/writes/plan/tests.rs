@@ -42,10 +42,10 @@ fn stored(revision: u64, expires_at: Option<Timestamp>) -> StoredRow {
     StoredRow { header, is_tombstone: false }
 }
 
-fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> DatabaseSnapshot {
+fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> GroupSnapshot {
     let rows = rows.iter().map(|(name, stored)| (key(name), *stored)).collect();
     let revisions = (101..=100 + batch_count).map(Revision).collect();
-    DatabaseSnapshot {
+    GroupSnapshot {
         now: ClockReading { at: NOW, saved: NOW },
         rows,
         values: HashMap::new(),
@@ -142,7 +142,7 @@ fn entries_treated_as_live_set_commit_deadline() {
         batches.iter(),
         &snapshot(&[("a", stored(7, Some(soon.plus_seconds(1)))), ("b", stored(8, Some(soon)))], 1),
     );
-    assert_eq!(plan.deadline, Some(soon));
+    assert_eq!(plan.earliest_expiry, Some(soon));
     // The expiry of an entry that the group itself writes does not set a deadline.
     let ttl = Ttl::from_seconds(1).ok();
     let fresh = Item {
@@ -151,7 +151,7 @@ fn entries_treated_as_live_set_commit_deadline() {
         condition: None,
     };
     let batches = [batch(vec![fresh])];
-    assert_eq!(CommitPlan::new(batches.iter(), &snapshot(&[], 1)).deadline, None);
+    assert_eq!(CommitPlan::new(batches.iter(), &snapshot(&[], 1)).earliest_expiry, None);
 }
 
 #[test]

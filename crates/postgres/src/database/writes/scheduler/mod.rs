@@ -1,9 +1,11 @@
-//! Decides when the next commit group starts, and which size class it has. `group_builder.rs` then
-//! selects its batches.
+//! Decides when the next commit group starts, and selects its batches.
 //!
 //! Each batch is small, medium or large. Medium and large batches are *bulk* writes. A group
 //! contains only one size class, and each class has its own limit of groups in flight. A small write
-//! therefore does not wait for bulk writes to other keys. Concurrent groups never share a key.
+//! therefore does not wait for bulk writes to other keys.
+//!
+//! Concurrent groups never share a key, so a write is skipped if it needs a key of a group in
+//! flight. Later writes that need one of its keys must wait behind it, so that no write can starve.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -23,8 +25,8 @@ use crate::database::limits::{
 pub(super) trait QueuedWrite {
     fn batch(&self) -> &Arc<WriteBatch>;
 
-    /// Returns the flag that decides a race for a queued write. Either the scheduler *claims* the
-    /// write for a group, or the caller *withdraws* the write, which is then never applied.
+    /// Returns the flag that decides whether the scheduler takes the write or its caller withdraws
+    /// it.
     fn claim(&self) -> &WriteClaim;
 }
 
