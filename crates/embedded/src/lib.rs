@@ -14,20 +14,20 @@ mod expiry;
 mod limits;
 mod log;
 mod open;
+mod read_tier;
 pub mod replication;
 mod restore;
 mod rocksdb;
 mod store;
 mod tables;
 mod util;
-mod write_back;
 
 pub use config::{ChangeRetention, EmbeddedConfig};
 pub use data_dir::{TokenPolicy, data_directory::DataDirectory, foreign_files};
+pub use disk::free_space::WriteAvailability;
 pub use engine::{
-    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PartialPrefetch,
-    PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
-    write_pressure::WritePressure,
+    ArchiveRoleFn, DiskUsage, Engine, PartialPrefetch, PrefetchedHeaders, ReclaimCounts,
+    WriteProposal,
 };
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
@@ -37,8 +37,11 @@ pub use open::{
     open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_with_budget,
     read_position, restore_embedded, restore_point, trims_synchronously,
 };
+pub use read_tier::ReadTier;
 pub use restore::{
     deletion_filter::DeletionFilter, from_archive::ArchiveRestore, from_backup::RestoredStore,
 };
-pub use tables::{ReadMode, ScanRange, StorageEngine, Table};
-pub use write_back::write_set::WriteSet;
+pub use tables::{
+    EngineStats, ReadMode, ScanRange, StorageEngine, Table, layout::ExpiredEntry,
+    write_pressure::WritePressure, write_set::WriteSet,
+};

@@ -145,6 +145,9 @@ pub(crate) const IDLE_WRITE_BYTES_PER_SECOND_MAX: u64 = 256 << 10;
 pub(crate) const ZERO_FILL_FREE_BYTES_MIN: u64 = 384 << 20;
 /// With less free space, log segments end early, because only a closed segment can be deleted.
 pub(crate) const SHORT_SEGMENT_FREE_BYTES: u64 = 128 << 20;
+/// A record that would extend a segment past this size starts a new segment. A larger record gets a
+/// segment to itself.
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 /// The size of a log segment that ends early because free space is low.
 pub(crate) const SHORT_SEGMENT_BYTES: u64 = 4 << 20;
 /// Free space is measured for every commit once it is within this distance of the threshold. The

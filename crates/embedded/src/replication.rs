@@ -12,11 +12,11 @@
 // Opening the engine, applying committed records, and serving reads and writes.
 pub use crate::{
     engine::{
-        applied_state::AppliedState,
         durable::OpenLogParams,
         replica::{Replica, SnapshotOrigin},
     },
     expiry::store_clock::StoreClock,
+    log::applied_state::AppliedState,
     rocksdb::RocksEngine,
     store::{reads::EngineReader, writer::EngineWriter},
 };

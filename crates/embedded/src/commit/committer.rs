@@ -30,7 +30,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    bulk_permit::BulkPermit,
+    bulk_gate::permit::BulkPermit,
     job::{CommitterJob, CommitterTask, PendingRestore, PendingWrite},
     progress::CommitterProgress,
     queue::{EnqueueError, JobQueue},

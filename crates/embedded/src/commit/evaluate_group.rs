@@ -14,10 +14,14 @@ use kvstore_types::{
     Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value, evaluate,
 };
 
-use super::{group_changes::GroupChanges, recent_changes::RecentChanges};
+use super::group_changes::GroupChanges;
 use crate::{
-    engine::{PrefetchedHeaders, WriteProposal, applied_state::AppliedState},
-    log::commit_record::{CommitRecord, NewState},
+    engine::{PrefetchedHeaders, WriteProposal},
+    log::{
+        applied_state::AppliedState,
+        commit_record::{CommitRecord, NewState},
+        recent_changes::RecentChanges,
+    },
 };
 
 type GroupOutcomes = Vec<Result<Outcome, EngineError>>;

@@ -10,10 +10,13 @@ use kvstore_types::{
 };
 
 use crate::{
-    engine::{WriteProposal, applied_state::AppliedState},
-    log::commit_record::{
-        CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
-        is_out_of_line,
+    engine::WriteProposal,
+    log::{
+        applied_state::AppliedState,
+        commit_record::{
+            CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
+            is_out_of_line,
+        },
     },
 };
 

@@ -6,7 +6,7 @@ use kvstore_storage::{EngineError, StoreError, WriteSize};
 use kvstore_types::{RestoreBatch, RestoreOutcome};
 use tokio::sync::oneshot;
 
-use super::{bulk_permit::BulkPermit, delivery::OutcomeDelivery};
+use super::{bulk_gate::permit::BulkPermit, delivery::OutcomeDelivery};
 use crate::engine::WriteProposal;
 
 pub(super) enum CommitterJob {

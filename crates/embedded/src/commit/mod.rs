@@ -2,8 +2,6 @@
 //! groups against the current state. Each group produces one record in the commit log.
 
 pub(crate) mod bulk_gate;
-pub(crate) mod bulk_permit;
-mod bulk_semaphore;
 pub(crate) mod committer;
 pub(crate) mod delivery;
 pub(crate) mod evaluate_group;
@@ -11,6 +9,4 @@ pub(crate) mod group_changes;
 pub(crate) mod job;
 pub(crate) mod progress;
 pub(crate) mod queue;
-pub(crate) mod recent_changes;
-pub(crate) mod restore;
 mod worker;

@@ -23,7 +23,7 @@ use kvstore_types::Outcome;
 use tokio::sync::watch;
 
 use super::{
-    bulk_permit::BulkPermit,
+    bulk_gate::permit::BulkPermit,
     delivery::GroupWaiters,
     job::{CommitterJob, PendingRestore, PendingWrite},
     progress::CommitterProgress,

@@ -16,7 +16,19 @@ use std::{
 use kvstore_storage::{DiskShortage, limits::ESSENTIAL_FREE_BYTES_MIN};
 
 use super::refresh_timer::RefreshTimer;
-use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
+use crate::limits::SEGMENT_BYTES;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WriteAvailability {
+    Available,
+    /// Disk space is low, so batches of the class `SpaceClass::Ordinary` are rejected.
+    Low(DiskShortage),
+    /// A logged write is waiting for disk space. No writes are accepted until it has been applied.
+    Full(DiskShortage),
+    /// Background work found corruption. No writes are accepted until the engine is reopened. See
+    /// [`Engine::corruption`](crate::Engine::corruption).
+    Corrupt,
+}
 
 /// Below this number of free inodes, only deletes are accepted, because the storage engine needs an
 /// inode for each SST file.

@@ -3,8 +3,8 @@
 use kvstore_storage::{Checkpoint, EngineError, RejectionReason, StoreError};
 
 use crate::{
-    disk::file_system::supports_hard_links,
-    engine::{Engine, WriteAvailability},
+    disk::{file_system::supports_hard_links, free_space::WriteAvailability},
+    engine::Engine,
 };
 
 const NO_HARD_LINKS_MESSAGE: &str = "backups require hard links, which the file system of the \

@@ -15,14 +15,11 @@
 //! `proposed_stamp` is the caller's current time. The engine assigns a later stamp if that is
 //! needed to keep the stamps in order.
 
-pub(crate) mod applied_state;
 pub(crate) mod checkpoint;
 pub(crate) mod durable;
 mod prefetched;
-pub(crate) mod read_tier;
 pub(crate) mod reference_model;
 pub(crate) mod replica;
-pub(crate) mod write_pressure;
 
 use std::{
     path::{Path, PathBuf},
@@ -36,15 +33,16 @@ use kvstore_storage::{
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, Timestamp, Value, WriteBatch,
+    Timestamp, Value, WriteBatch,
 };
 
-use self::write_pressure::WritePressure;
-pub use self::{
-    prefetched::{PartialPrefetch, PrefetchedHeaders},
+pub use self::prefetched::{PartialPrefetch, PrefetchedHeaders};
+use crate::{
+    disk::free_space::WriteAvailability,
+    log::change_feed::ChangeFeed,
     read_tier::ReadTier,
+    tables::{EngineStats, layout::ExpiredEntry, write_pressure::WritePressure},
 };
-use crate::log::change_feed::ChangeFeed;
 
 /// A write batch that is submitted to an engine.
 #[derive(Debug, Clone)]
@@ -71,32 +69,11 @@ impl WriteProposal {
     }
 }
 
-/// An expired entry, which may be deleted if the key is still at this revision. Entries sort by
-/// expiry time.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ExpiredEntry {
-    pub expires_at: Timestamp,
-    pub revision: Revision,
-    pub key: Key,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReclaimCounts {
     pub entries: usize,
     /// The number of expired idempotency records that were deleted, at most 1,000.
     pub idempotency_records: usize,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WriteAvailability {
-    Available,
-    /// Disk space is low, so batches of the class [`SpaceClass::Ordinary`] are rejected.
-    Low(DiskShortage),
-    /// A logged write is waiting for disk space. No writes are accepted until it has been applied.
-    Full(DiskShortage),
-    /// Background work found corruption. No writes are accepted until the engine is reopened. See
-    /// [`Engine::corruption`].
-    Corrupt,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,9 +87,6 @@ pub struct DiskUsage {
     /// How much of the retained log must be deleted so that new writes fit.
     pub shortfall_bytes: u64,
 }
-
-/// The current values of an engine's gauges, keyed by their documented metric names.
-pub type EngineStats = Vec<(&'static str, f64)>;
 
 /// A callback that reports whether this node is responsible for archiving.
 pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;

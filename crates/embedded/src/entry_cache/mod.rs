@@ -35,7 +35,7 @@ use self::{
     key_state::{CachedHeader, CachedKeyState},
     write_admission::WriteKind,
 };
-use crate::{engine::ReadTier, util::mapped};
+use crate::{read_tier::ReadTier, util::mapped};
 
 /// The number of separately locked parts of the dirty index.
 const STRIPES: usize = 1_024;

@@ -15,8 +15,8 @@ use super::{
     clock_record::{CLOCK_METADATA_KEY, ClockRecord},
 };
 use crate::{
-    engine::{Engine, ExpiredEntry, ReadTier},
-    limits::RECLAIM_PASS_ITEMS_MIN,
+    engine::Engine, limits::RECLAIM_PASS_ITEMS_MIN, read_tier::ReadTier,
+    tables::layout::ExpiredEntry,
 };
 
 pub(super) fn load_clock_state(engine: &impl Engine) -> Result<ClockRecord, EngineError> {

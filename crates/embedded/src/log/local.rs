@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::{
     CommitLog,
+    applied_state::AppliedState,
     archive_retention::ArchiveRetention,
     change_feed::ChangeFeed,
     commit_record::CommitRecord,
@@ -15,7 +16,7 @@ use super::{
         mark::{AppliedPosition, HighWaterMark},
     },
 };
-use crate::{config::ChangeRetention, engine::applied_state::AppliedState};
+use crate::config::ChangeRetention;
 
 /// The capacity of the encoding buffer for each change of a record.
 const ESTIMATED_CHANGE_BYTES: usize = 128;

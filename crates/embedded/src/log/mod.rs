@@ -8,10 +8,12 @@
 //!
 //! On a standalone node, the commit log is the write-ahead log (`local.rs`).
 
+pub(crate) mod applied_state;
 pub(crate) mod archive_retention;
 pub(crate) mod change_feed;
 pub(crate) mod commit_record;
 pub(crate) mod local;
+pub(crate) mod recent_changes;
 pub(crate) mod wal;
 
 use std::sync::Arc;
@@ -19,8 +21,11 @@ use std::sync::Arc;
 use kvstore_storage::EngineError;
 use kvstore_types::{Outcome, WriteBatch};
 
-use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
-use crate::{config::ChangeRetention, engine::applied_state::AppliedState};
+use self::{
+    applied_state::AppliedState, change_feed::ChangeFeed, commit_record::CommitRecord,
+    wal::LogStats,
+};
+use crate::config::ChangeRetention;
 
 /// Orders commit records, makes them durable and applies them.
 pub trait CommitLog: Send + Sync {

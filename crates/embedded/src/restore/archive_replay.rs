@@ -10,12 +10,16 @@ use kvstore_storage::{EngineError, LogRecord};
 use super::{deletion_filter::DeletionFilter, from_backup::RestoreDestination};
 use crate::{
     config::EmbeddedConfig,
-    engine::durable::stored_meta::{decode_tip, stored_tip},
     entry_cache::key_state::CachedKeyState,
     limits::FLUSHES_MAX,
     log::commit_record::{CommitRecord, NewState},
-    tables::{StorageEngine, Table, applied_tip::AppliedLogTip, layout::POSITION_KEY},
-    write_back::write_set::WriteSet,
+    tables::{
+        StorageEngine, Table,
+        applied_tip::AppliedLogTip,
+        layout::POSITION_KEY,
+        stored_meta::{decode_tip, stored_tip},
+        write_set::WriteSet,
+    },
 };
 
 /// Records are collected in memory up to this size before they are written to the storage engine.

@@ -24,9 +24,13 @@ use kvstore_storage::CompactionReporter;
 use rocksdb::{DB, Error};
 
 use super::{
-    block_cache::BlockCache, column_families::ENTRIES, compaction_throttle::CompactionThrottle,
-    compactor::Compactor, corruption::CorruptionState, damage::KnownDamage, file_set::FileSet,
-    key_filter::KeyFilter, options::SharedResources, reclaim_schedule::ReclaimSchedule,
+    backpressure::compaction_throttle::CompactionThrottle,
+    column_families::ENTRIES,
+    corruption::{CorruptionState, damage::KnownDamage},
+    file_set::FileSet,
+    key_filter::KeyFilter,
+    options::{SharedResources, block_cache::BlockCache},
+    reclaim::{compactor::Compactor, schedule::ReclaimSchedule},
     working_space::WorkingSpace,
 };
 use crate::data_dir::data_directory::DataDirectory;

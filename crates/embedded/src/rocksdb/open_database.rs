@@ -8,13 +8,15 @@ use rocksdb::{DB, Error, ErrorKind};
 
 use super::{
     column_families::{BLOB_BYTES, ENTRIES, VALUES, property},
-    corruption::{CorruptionState, data_file_in_error},
-    damage::KnownDamage,
+    corruption::{
+        CorruptionState,
+        damage::KnownDamage,
+        data_file_in_error,
+        missing_files::{check_blob_files, contains_data_files},
+    },
     errors::{is_corruption, open_error},
-    files::{check_blob_files, contains_data_files},
     format_1,
-    options::SharedResources,
-    sst_file_options::SstFileOptions,
+    options::{SharedResources, sst_files::SstFileOptions},
 };
 use crate::{
     config::EmbeddedConfig,

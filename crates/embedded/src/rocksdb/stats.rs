@@ -6,7 +6,7 @@ use super::{
     column_families::{BLOB_BYTES, MEMTABLE_BYTES, property_sum},
     options::SharedResources,
 };
-use crate::engine::EngineStats;
+use crate::tables::EngineStats;
 
 /// Metric names and the RocksDB properties that are summed over all column families to compute
 /// them.

@@ -22,25 +22,24 @@ use super::{
         self, BLOB_BYTES, COLUMN_FAMILIES, MEMTABLE_BYTES, VALUES, column_families, column_family,
         property, property_sum, select_for_table,
     },
-    corruption::CorruptionState,
-    damage::KnownDamage,
+    corruption::{CorruptionState, damage::KnownDamage, missing_files::check_manifest_exists},
     errors::{open_error, read_error, write_error},
-    files::check_manifest_exists,
     key_filter::KeyFilter,
     maintenance::Maintenance,
     open_database::{create_resources, has_data_files, open_and_migrate},
-    options::{SharedResources, without_wal},
-    sst_file_options::SstFileOptions,
+    options::{SharedResources, sst_files::SstFileOptions, without_wal},
     stats,
     working_space::WorkingSpace,
 };
 use crate::{
     config::EmbeddedConfig,
     data_dir::data_directory::DataDirectory,
-    engine::{EngineStats, durable::DurableEngine, write_pressure::WritePressure},
+    engine::durable::DurableEngine,
     limits::SCAN_CACHED_RECORDS_MAX,
-    tables::{ReadMode, ScanRange, StorageEngine, Table},
-    write_back::write_set::WriteSet,
+    tables::{
+        EngineStats, ReadMode, ScanRange, StorageEngine, Table, write_pressure::WritePressure,
+        write_set::WriteSet,
+    },
 };
 
 /// The production engine.

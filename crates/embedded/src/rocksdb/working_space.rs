@@ -27,9 +27,9 @@ use rocksdb::DB;
 
 use super::{
     column_families::{COLUMN_FAMILIES, set_option},
-    damage::KnownDamage,
+    corruption::damage::KnownDamage,
     file_set::FileSet,
-    sst_file_options::{CompactionSizes, SstFileOptions},
+    options::sst_files::{CompactionSizes, SstFileOptions},
 };
 use crate::{
     disk::{free_space::threshold_bytes, usage::free_bytes_at},

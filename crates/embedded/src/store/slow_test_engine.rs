@@ -14,9 +14,12 @@ use tokio::{
     time::timeout,
 };
 
-use crate::engine::{
-    Engine, EngineStats, ExpiredEntry, PartialPrefetch, ReadTier, ReclaimCounts, WriteProposal,
-    reference_model::MemoryEngine,
+use crate::{
+    engine::{
+        Engine, PartialPrefetch, ReclaimCounts, WriteProposal, reference_model::MemoryEngine,
+    },
+    read_tier::ReadTier,
+    tables::{EngineStats, layout::ExpiredEntry},
 };
 
 /// An engine whose commit groups block while a test holds the `disk` lock.

@@ -3,8 +3,7 @@
 use kvstore_storage::StoreState;
 
 use crate::{
-    commit::committer::Committer,
-    engine::{Engine, WriteAvailability},
+    commit::committer::Committer, disk::free_space::WriteAvailability, engine::Engine,
     limits::WRITE_STALL_SECONDS,
 };
 

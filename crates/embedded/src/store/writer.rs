@@ -15,8 +15,12 @@ use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
-    commit::{bulk_gate::BulkGate, bulk_permit::BulkPermit, committer::Committer},
-    engine::{Engine, WriteAvailability, WriteProposal},
+    commit::{
+        bulk_gate::{BulkGate, permit::BulkPermit},
+        committer::Committer,
+    },
+    disk::free_space::WriteAvailability,
+    engine::{Engine, WriteProposal},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper},
     store::{reads::EngineReader, watchdog},
     util::stop_signal::StoppableThread,

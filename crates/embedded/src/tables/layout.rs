@@ -19,7 +19,15 @@
 use kvstore_types::{DecodeError, Key, Revision, Timestamp};
 
 use super::entry_record::{ValuePlacement, decode_placement};
-use crate::engine::ExpiredEntry;
+
+/// An expired entry, which may be deleted if the key is still at this revision. Entries sort by
+/// expiry time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ExpiredEntry {
+    pub expires_at: Timestamp,
+    pub revision: Revision,
+    pub key: Key,
+}
 
 /// The tables of a database. A storage engine needs to know only their access patterns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

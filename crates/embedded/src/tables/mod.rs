@@ -15,6 +15,9 @@
 pub(crate) mod applied_tip;
 pub(crate) mod entry_record;
 pub(crate) mod layout;
+pub(crate) mod stored_meta;
+pub(crate) mod write_pressure;
+pub(crate) mod write_set;
 
 use std::{
     ops::{ControlFlow, Deref},
@@ -27,9 +30,11 @@ pub use self::layout::Table;
 use crate::{
     config::EmbeddedConfig,
     data_dir::data_directory::DataDirectory,
-    engine::{EngineStats, write_pressure::WritePressure},
-    write_back::write_set::WriteSet,
+    tables::{ write_pressure::WritePressure, write_set::WriteSet},
 };
+
+/// The current values of an engine's gauges, keyed by their documented metric names.
+pub type EngineStats = Vec<(&'static str, f64)>;
 
 /// How a read uses the disk and the engine's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,9 @@
 //! A write already has its body and its key locks when it takes a permit. A holder therefore never
 //! waits for another write, which rules out a deadlock. Applying a Raft entry needs no permit.
 
+pub(crate) mod permit;
+mod semaphore;
+
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{
@@ -17,7 +20,7 @@ use kvstore_storage::{
 use kvstore_types::WriteBatch;
 use tokio::time::{Instant, timeout_at};
 
-use super::bulk_permit::{BulkLane, BulkPermit};
+use self::permit::{BulkLane, BulkPermit};
 use crate::limits::BULK_QUEUE_WAITS_MAX;
 
 pub(crate) struct BulkGate {

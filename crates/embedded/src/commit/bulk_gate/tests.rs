@@ -5,8 +5,8 @@ use std::cell::Cell;
 use futures_util::FutureExt as _;
 use kvstore_types::{Item, Key, Mutation};
 
-use super::*;
-use crate::{commit::bulk_permit::POLL_INTERVAL, engine::write_pressure::WritePressure};
+use super::{permit::POLL_INTERVAL, *};
+use crate::tables::write_pressure::WritePressure;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const MEDIUM: usize = 100_000;

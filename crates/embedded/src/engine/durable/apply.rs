@@ -12,12 +12,13 @@ use parking_lot::MutexGuard;
 
 use super::database::DatabaseGeneration;
 use crate::{
-    commit::recent_changes::RecentChanges,
-    engine::{ReadTier, applied_state::AppliedState},
     log::{
+        applied_state::AppliedState,
         commit_record::{CommitRecord, KeyChange, NewState},
+        recent_changes::RecentChanges,
         wal::RecordId,
     },
+    read_tier::ReadTier,
     tables::{StorageEngine, applied_tip::AppliedLogTip},
 };
 

@@ -28,11 +28,10 @@ use kvstore_types::Revision;
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    shared_reservations::SharedReservations,
-    stored_meta::{decode_tip, stored_meta},
+    reads::shared_reservations::SharedReservations,
+    write_back::{dirty_queue::DirtyQueue, replay_window::ReplayWindow, signal::WriteBackSignal},
 };
 use crate::{
-    commit::recent_changes::RecentChanges,
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{free_space::FreeSpaceMonitor, full_disk::FullDisk},
@@ -42,10 +41,15 @@ use crate::{
         CommitLog,
         archive_retention::ArchiveRetention,
         commit_record::{CommitRecord, IdempotencyChange},
+        recent_changes::RecentChanges,
         wal::{RecordId, mark::AppliedPosition},
     },
-    tables::{StorageEngine, Table, applied_tip::AppliedLogTip, layout::POSITION_KEY},
-    write_back::{dirty_queue::DirtyQueue, replay_window::ReplayWindow, signal::WriteBackSignal},
+    tables::{
+        StorageEngine, Table,
+        applied_tip::AppliedLogTip,
+        layout::POSITION_KEY,
+        stored_meta::{decode_tip, stored_meta},
+    },
 };
 
 /// The name of the log directory inside the database directory.

@@ -14,16 +14,20 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use kvstore_storage::{EngineError, Position, early_evictions, limits::GROUP_BYTES_MAX};
 use kvstore_types::Timestamp;
 
-use super::{database::DatabaseGeneration, idempotency::stamps_of_live_records};
+use super::{
+    database::DatabaseGeneration, idempotency::stamps_of_live_records, write_back::writer::WhenFull,
+};
 use crate::{
-    engine::{ExpiredEntry, ReclaimCounts},
+    engine::ReclaimCounts,
     log::commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry},
     tables::{
         ReadMode, ScanRange, StorageEngine, Table,
         entry_record::ValuePlacement,
-        layout::{decode_expiry, expiry_key, first_expiry_key_after, key_after, parse_expiry_key},
+        layout::{
+            ExpiredEntry, decode_expiry, expiry_key, first_expiry_key_after, key_after,
+            parse_expiry_key,
+        },
     },
-    write_back::writer::WhenFull,
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {

@@ -7,8 +7,9 @@ use kvstore_storage::EngineError;
 
 use super::{database::DatabaseGeneration, log_purge::PURGE_CHECK_INTERVAL_BYTES};
 use crate::{
-    disk::reserve, limits::RESERVE_GROWTH_FREE_BYTES_MIN, tables::StorageEngine,
-    write_back::write_set::WriteSet,
+    disk::reserve,
+    limits::RESERVE_GROWTH_FREE_BYTES_MIN,
+    tables::{StorageEngine, write_set::WriteSet},
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {

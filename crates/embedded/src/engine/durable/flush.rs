@@ -4,8 +4,8 @@ use std::path::Path;
 
 use kvstore_storage::EngineError;
 
-use super::database::DatabaseGeneration;
-use crate::{limits::FLUSHES_MAX, tables::StorageEngine, write_back::writer::WhenFull};
+use super::{database::DatabaseGeneration, write_back::writer::WhenFull};
+use crate::{limits::FLUSHES_MAX, tables::StorageEngine};
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Flushes everything so that the next startup has nothing to replay. Succeeds without flushing

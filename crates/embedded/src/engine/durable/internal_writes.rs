@@ -7,8 +7,8 @@ use kvstore_types::{Key, Revision, Timestamp};
 use super::database::DatabaseGeneration;
 use crate::{
     commit::group_changes::previous_entry,
-    engine::ReadTier,
     log::commit_record::{CommitRecord, KeyChange, NewState},
+    read_tier::ReadTier,
     tables::StorageEngine,
 };
 

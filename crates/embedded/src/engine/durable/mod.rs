@@ -9,41 +9,26 @@
 
 mod admission;
 mod apply;
-mod archive_ids;
-mod archive_reader;
-mod archive_source;
+mod archive;
 mod commit;
 pub(crate) mod database;
 mod delete_expired;
-mod dirty_keys;
 mod disk_health;
 mod flush;
 mod idempotency;
 mod internal_writes;
 mod log_purge;
 mod memory_sharing;
-mod open;
-mod owned_snapshot;
-mod page;
-mod page_builder;
-mod partial_read;
-mod prefetch;
-mod read;
-mod read_many;
 pub(crate) mod read_only;
-mod read_stored;
-mod read_view;
-mod recover;
+pub(crate) mod reads;
 mod replica;
-mod shared_reservations;
-mod snapshot;
+pub(crate) mod restore;
 mod space_budget;
 mod startup;
-pub(crate) mod stored_meta;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod warm_cache;
+mod write_back;
 
 use std::{
     path::{Path, PathBuf},
@@ -65,26 +50,28 @@ use kvstore_types::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::open::OpenLogParams;
+pub use self::startup::OpenLogParams;
 use self::{
-    archive_source::EngineArchiveSource,
+    archive::EngineArchiveSource,
     database::{DatabaseGeneration, EngineContext},
     log_purge::PurgeOutcome,
     memory_sharing::MemorySharing,
-    owned_snapshot::SnapshotSource,
-    snapshot::ViewScope,
+    reads::{owned_snapshot::SnapshotSource, snapshot::ViewScope},
+    restore::restore,
+    write_back::thread::WriteBack,
+};
+use super::{
+    ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, PartialPrefetch, ReclaimCounts, WriteProposal,
 };
 use crate::{
-    commit::restore::restore,
-    disk::{free_space::threshold_bytes, reserve, usage::used_bytes_at},
-    engine::{
-        ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, EngineStats, ExpiredEntry,
-        PartialPrefetch, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
-        write_pressure::WritePressure,
+    disk::{
+        free_space::{WriteAvailability, threshold_bytes},
+        reserve,
+        usage::used_bytes_at,
     },
     log::change_feed::ChangeFeed,
-    tables::StorageEngine,
-    write_back::thread::WriteBack,
+    read_tier::ReadTier,
+    tables::{EngineStats, StorageEngine, layout::ExpiredEntry, write_pressure::WritePressure},
 };
 
 pub struct DurableEngine<T: StorageEngine> {

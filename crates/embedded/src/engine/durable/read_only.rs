@@ -6,12 +6,12 @@ use bytes::Bytes;
 use kvstore_storage::{EngineError, OpenError};
 use kvstore_types::{Key, Revision, Timestamp};
 
-use super::{database::WAL_DIR, read_stored::read_stored_value, recover, stored_meta::stored_tip};
+use super::{database::WAL_DIR, reads::read_stored::read_stored_value, startup::recover};
 use crate::{
     data_dir::{data_directory, open_errors::file_error},
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, WalRecovery, mark::AppliedPosition},
-    tables::{StorageEngine, applied_tip::AppliedLogTip},
+    tables::{StorageEngine, applied_tip::AppliedLogTip, stored_meta::stored_tip},
 };
 
 /// The memory needed to read a single record, in MiB.

@@ -13,21 +13,21 @@ use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DurableEngine,
-    database::DatabaseGeneration,
-    stored_meta::{stored_meta, stored_tip},
-    verify::verify,
+    DurableEngine, database::DatabaseGeneration, verify::verify, write_back::writer::WhenFull,
 };
 use crate::{
     data_dir::format::{DataFeature, allow_feature},
-    engine::{
-        applied_state::AppliedState as _,
-        replica::{Replica, SnapshotOrigin},
-    },
+    engine::replica::{Replica, SnapshotOrigin},
     limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
-    log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
-    tables::{StorageEngine, applied_tip::AppliedLogTip},
-    write_back::writer::WhenFull,
+    log::{
+        applied_state::AppliedState as _, archive_retention::RetainedLog,
+        commit_record::CommitRecord, wal::RecordId,
+    },
+    tables::{
+        StorageEngine,
+        applied_tip::AppliedLogTip,
+        stored_meta::{stored_meta, stored_tip},
+    },
 };
 
 impl<T: StorageEngine> DurableEngine<T> {

@@ -22,9 +22,10 @@ use kvstore_types::{
 use parking_lot::RwLock;
 
 use self::contents::{MemoryContents, value_len};
-use crate::engine::{
-    Engine, EngineStats, ExpiredEntry, PartialPrefetch, PrefetchedHeaders, ReadTier, ReclaimCounts,
-    WriteProposal,
+use super::{Engine, PartialPrefetch, PrefetchedHeaders, ReclaimCounts, WriteProposal};
+use crate::{
+    read_tier::ReadTier,
+    tables::{EngineStats, layout::ExpiredEntry},
 };
 
 #[derive(Debug, Default)]

@@ -29,7 +29,8 @@ use self::{
     probation::ClockProbation,
     startup::{ClockStart, set_initial_time},
 };
-use crate::{engine::ExpiredEntry, expiry::clock_record::ClockRecord};
+use super::clock_record::ClockRecord;
+use crate::tables::layout::ExpiredEntry;
 
 /// A change that must be durable before it takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

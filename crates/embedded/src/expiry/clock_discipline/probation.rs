@@ -10,7 +10,7 @@ use kvstore_storage::SkippedTime;
 use kvstore_types::{Revision, Timestamp};
 
 use super::micros::{MICROS_PER_SECOND, add_micros, is_far_ahead};
-use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
+use crate::{limits::CLOCK_PROBATION_SECONDS, tables::layout::ExpiredEntry};
 
 const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND;
 

@@ -22,7 +22,8 @@ use kvstore_types::Timestamp;
 use parking_lot::RwLock;
 
 use crate::{
-    engine::{Engine, WriteAvailability},
+    disk::free_space::WriteAvailability,
+    engine::Engine,
     expiry::{
         clock_discipline::{ClockDiscipline, ClockStep},
         clock_persistence::{has_expired_entry, load_clock_state, save_at_startup, save_step},

@@ -22,13 +22,14 @@ use parking_lot::Mutex;
 
 use crate::{
     commit::committer::Committer,
-    engine::{Engine, ExpiredEntry, ReclaimCounts},
+    engine::{Engine, ReclaimCounts},
     expiry::{
         clock_discipline::ClockDiscipline,
         committer_call::{StoreClosed, pause, run_on_committer},
         store_clock::StoreClock,
     },
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
+    tables::layout::ExpiredEntry,
     util::stop_signal::{StopSignal, StoppableThread},
 };
 

@@ -8,8 +8,9 @@ use kvstore_types::{
 use super::*;
 use crate::{
     config::EmbeddedConfig,
-    engine::{ReadTier, WriteProposal, reference_model::MemoryEngine},
+    engine::{WriteProposal, reference_model::MemoryEngine},
     expiry::clock_discipline::tests::SimulatedClock,
+    read_tier::ReadTier,
     rocksdb::{RocksEngine, deletes_skipped_by},
 };
 

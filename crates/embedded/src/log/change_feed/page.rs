@@ -19,8 +19,8 @@ use super::{
     record_matcher::{MatchedRecord, RecordMatcher},
 };
 use crate::{
-    engine::read_tier::ReadTier,
     log::commit_record::{KeyChange, NewState},
+    read_tier::ReadTier,
 };
 
 pub(super) struct FeedPageBuilder<'a> {

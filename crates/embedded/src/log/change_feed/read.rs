@@ -15,8 +15,8 @@ use super::{
     ChangeFeed, applied::AppliedRecord, matching_records::MatchingRecords, page::FeedPageBuilder,
 };
 use crate::{
-    engine::read_tier::ReadTier,
     limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
+    read_tier::ReadTier,
 };
 
 impl ChangeFeed {

@@ -17,11 +17,11 @@ use super::{
     page_memory::{MatchSize, PageMemory},
 };
 use crate::{
-    engine::read_tier::ReadTier,
     log::{
         commit_record::{CommitRecord, KeyChange, add_values},
         wal::{RawWalRecord, RecordId},
     },
+    read_tier::ReadTier,
 };
 
 pub(super) struct RecordMatcher<'a> {

@@ -13,11 +13,11 @@ use tempfile::TempDir;
 
 use super::{registration::WatchRegistration, *};
 use crate::{
-    engine::ReadTier,
     log::{
         commit_record::{KeyChange, NewState},
         wal::WalRecovery,
     },
+    read_tier::ReadTier,
 };
 
 const STORE: &str = "0123456789abcdef0123456789abcdef";

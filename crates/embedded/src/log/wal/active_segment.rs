@@ -13,11 +13,11 @@ use rustix::{
 use super::{
     preallocator::ZeroFill,
     prepared_segment::PreparedSegment,
-    segment::{FIRST_RECORD, SEGMENT_BYTES, SegmentName},
+    segment::{FIRST_RECORD, SegmentName},
 };
 use crate::{
     disk::usage::free_bytes_at,
-    limits::{SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
+    limits::{SEGMENT_BYTES, SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
 };
 
 /// Records up to this size are written over pre-zeroed space. Larger records are limited by disk

@@ -73,10 +73,11 @@ pub use self::{
     recovery::WalRecovery,
     stats::LogStats,
 };
-pub(crate) use self::{log_reader::RecordReader, record::RecordId, segment::SEGMENT_BYTES};
+pub(crate) use self::{log_reader::RecordReader, record::RecordId};
 use crate::{
     config::ChangeRetention,
     disk::{file_system::overwrites_in_place, full_disk::is_disk_full},
+    limits::SEGMENT_BYTES,
 };
 
 const SYNC_METRIC: &str = "kvstore_log_sync_seconds";

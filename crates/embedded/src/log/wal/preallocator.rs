@@ -14,11 +14,11 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::{
-    prepared_segment::PreparedSegment,
-    segment::{SEGMENT_BYTES, SegmentName},
+use super::{prepared_segment::PreparedSegment, segment::SegmentName};
+use crate::{
+    disk::usage::free_bytes_at,
+    limits::{SEGMENT_BYTES, ZERO_FILL_FREE_BYTES_MIN},
 };
-use crate::{disk::usage::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
 
 /// The minimum pause between chunks. Each pause also lasts at least as long as the previous chunk
 /// took, so zero-filling uses the disk at most half of the time.

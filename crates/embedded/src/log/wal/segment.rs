@@ -18,9 +18,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A record that would extend a segment past this size starts a new segment. A larger record gets a
-/// segment to itself.
-pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 /// The offset of the first record.
 pub(super) const FIRST_RECORD: u64 = 64;
 const FORMAT: &[u8; 8] = b"kvslog 1";

@@ -5,11 +5,10 @@ use kvstore_types::{Header, Key, Revision, Timestamp};
 
 use super::state::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
-    engine::ExpiredEntry,
     rocksdb::column_families::{ENTRIES, EXPIRY},
     tables::{
         entry_record::{EntryRecord, ValuePlacement},
-        layout::{decode_expiry, expiry_key, parse_expiry_key},
+        layout::{ExpiredEntry, decode_expiry, expiry_key, parse_expiry_key},
     },
 };
 

@@ -6,13 +6,15 @@ use kvstore_types::Timestamp;
 
 use super::state::IntegrityCheck;
 use crate::{
-    engine::durable::stored_meta::{stored_meta, stored_tip},
     expiry::clock_record::{CLOCK_METADATA_KEY, ClockRecord},
     rocksdb::{
         column_families::{COLUMN_FAMILIES, ENTRIES, META, property_sum},
         storage::RocksStorage,
     },
-    tables::layout::{META_PREFIX, POSITION_KEY},
+    tables::{
+        layout::{META_PREFIX, POSITION_KEY},
+        stored_meta::{stored_meta, stored_tip},
+    },
 };
 
 impl IntegrityCheck<'_> {

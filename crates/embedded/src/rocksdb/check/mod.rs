@@ -25,10 +25,10 @@ use self::state::IntegrityCheck;
 use super::{errors::open_error, storage::RocksStorage};
 use crate::{
     data_dir::{RAFT_DIR, data_directory, format_1_mark},
-    engine::durable::{read_only::ReadOnlyDatabase, stored_meta::stored_tip},
+    engine::durable::read_only::ReadOnlyDatabase,
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, mark::StoredHighWaterMark},
-    tables::StorageEngine as _,
+    tables::{StorageEngine as _, stored_meta::stored_tip},
 };
 
 /// Checks the Raft log of a cluster node and returns the number of its entries. The arguments are

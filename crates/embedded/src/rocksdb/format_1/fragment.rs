@@ -1,7 +1,7 @@
 //! Parses one fragment of RocksDB's write-ahead log (see `db/log_format.h` in RocksDB). A fragment
 //! has a checksum, a length and a type, followed by its data.
 
-use crate::rocksdb::blob_checksums::masked;
+use crate::rocksdb::corruption::blob_checksums::masked;
 
 /// The size of a fragment header: checksum, length and type.
 const HEADER_BYTES: u64 = 7;

@@ -13,7 +13,6 @@ use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 
 use crate::{
     data_dir::format::DATA_FORMAT,
-    engine::durable::stored_meta::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
     log::commit_record::idempotency_bytes,
     rocksdb::{
@@ -29,6 +28,7 @@ use crate::{
             POSITION_KEY, QUEUE_PREFIX, encode_expiry, expiry_key, idempotency_record_key,
             parse_queue_key,
         },
+        stored_meta::decode_tip,
     },
 };
 

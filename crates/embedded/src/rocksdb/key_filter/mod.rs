@@ -27,8 +27,8 @@ use super::{
 };
 use crate::{
     limits::{KEY_FILTER_MISSES_MIN, KEY_FILTER_TABLE_BYTES_MIN},
+    tables::write_set::WriteSet,
     util::stop_signal::StopSignal,
-    write_back::write_set::WriteSet,
 };
 
 /// Scanning this much of the SST files costs about as much as looking up a missing key.

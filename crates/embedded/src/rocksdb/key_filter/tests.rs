@@ -11,7 +11,8 @@ use kvstore_types::{Item, Key, Mutation, Projection, Timestamp, WriteBatch};
 use super::*;
 use crate::{
     config::EmbeddedConfig,
-    engine::{Engine, ReadTier, WriteProposal},
+    engine::{Engine, WriteProposal},
+    read_tier::ReadTier,
     rocksdb::RocksEngine,
 };
 

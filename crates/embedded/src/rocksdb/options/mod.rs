@@ -6,6 +6,11 @@
 //! log sync has to wait for the current chunk. It writes through the page cache, because updates and
 //! reads would otherwise have to fetch every new SST file from the disk.
 
+pub(crate) mod block_cache;
+pub(crate) mod column_family;
+pub(crate) mod sst_files;
+mod sst_metadata;
+
 use std::{
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
@@ -17,10 +22,10 @@ use rocksdb::{
     statistics::StatsLevel,
 };
 
-use super::{
-    block_cache::BlockCache, column_families::COLUMN_FAMILIES,
-    column_family_options::ColumnFamilyOptions, sst_file_options::SstFileOptions,
+use self::{
+    block_cache::BlockCache, column_family::ColumnFamilyOptions, sst_files::SstFileOptions,
 };
+use super::column_families::COLUMN_FAMILIES;
 
 /// Each startup creates a manifest. On a nearly full disk, the default preallocation of 4 MiB would
 /// use all remaining space and make the next file creation fail.

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use super::*;
-use crate::rocksdb::sst_file_options::compaction_threads;
+use super::{sst_files::compaction_threads, *};
 
 fn open(dir: &Path, threads: u64) -> DB {
     let files = SstFileOptions { threads, concurrent_compactions: threads, ..Default::default() };

@@ -12,9 +12,10 @@ use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 
 use super::{EngineReader, reserved_bytes};
 use crate::{
-    engine::{Engine, ReadTier},
+    engine::Engine,
     limits::CHANGES_SEARCH_MS_MAX,
     log::change_feed::{ChangeFeed, MatchingRecords},
+    read_tier::ReadTier,
 };
 
 impl<E: Engine> EngineReader<E> {

@@ -29,11 +29,12 @@ use kvstore_storage::{
 use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Timestamp};
 
 use crate::{
-    engine::{Engine, ReadTier, checkpoint},
+    engine::{Engine, checkpoint},
     limits::{
         CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, READ_THREADS, SCAN_CACHED_RECORDS_MAX,
         SCAN_THREADS,
     },
+    read_tier::ReadTier,
     store::{
         cache_counters::CacheCounters, memory_hit_rate::MemoryHitRate,
         reader_threads::ReaderThreads,

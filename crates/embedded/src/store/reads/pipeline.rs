@@ -7,10 +7,7 @@ use kvstore_storage::{EngineError, StoreError, ValueVisitor};
 use kvstore_types::{Entry, Key, Projection, Timestamp, ValueParts};
 
 use super::EngineReader;
-use crate::{
-    engine::{Engine, ReadTier},
-    limits::READ_AHEAD_KEYS_MAX,
-};
+use crate::{engine::Engine, limits::READ_AHEAD_KEYS_MAX, read_tier::ReadTier};
 
 impl<E: Engine> EngineReader<E> {
     /// Passes each key's value to the visitor, until the visitor returns `false`. `now` is called

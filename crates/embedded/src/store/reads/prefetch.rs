@@ -15,8 +15,9 @@ use kvstore_types::WriteBatch;
 
 use super::{COPIES_PER_VALUE_READ, EngineReader};
 use crate::{
-    engine::{Engine, PartialPrefetch, PrefetchedHeaders, ReadTier},
+    engine::{Engine, PartialPrefetch, PrefetchedHeaders},
     limits::{INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX},
+    read_tier::ReadTier,
     store::reader_threads::ReaderThreads,
 };
 

@@ -12,8 +12,7 @@ use kvstore_types::{Entry, Key, Projection, Timestamp};
 
 use super::{EngineReader, reserved_bytes};
 use crate::{
-    engine::{Engine, ReadTier},
-    limits::INLINE_READ_ENTRIES_MAX,
+    engine::Engine, limits::INLINE_READ_ENTRIES_MAX, read_tier::ReadTier,
     store::reader_threads::ReaderThreads,
 };
 

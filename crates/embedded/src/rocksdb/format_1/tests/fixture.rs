@@ -15,14 +15,14 @@ use tempfile::TempDir;
 
 use crate::{
     config::EmbeddedConfig,
-    engine::{Engine as _, ReadTier},
+    engine::Engine as _,
     limits::RESTORED_REVISIONS_SKIPPED,
+    read_tier::ReadTier,
     rocksdb::{
         RocksEngine, check_embedded,
         column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, VALUES, column_family},
         format_1::log,
-        options::SharedResources,
-        sst_file_options::SstFileOptions,
+        options::{SharedResources, sst_files::SstFileOptions},
     },
     tables::{
         entry_record::EntryRecord,

@@ -9,16 +9,14 @@ use kvstore_types::{Projection, Revision};
 use rocksdb::{DB, WriteOptions};
 
 use self::fixture::{CorruptLog, Format1Writer, ID, START, check, header, key};
-use super::{
-    super::{
-        column_families::{COLUMN_FAMILIES, ENTRIES, EXPIRY, column_family, flush},
-        options::{SharedResources, without_wal},
-        sst_file_options::SstFileOptions,
-    },
-    log,
-};
+use super::log;
 use crate::{
-    engine::{Engine as _, ReadTier},
+    engine::Engine as _,
+    read_tier::ReadTier,
+    rocksdb::{
+        column_families::{COLUMN_FAMILIES, ENTRIES, EXPIRY, column_family, flush},
+        options::{SharedResources, sst_files::SstFileOptions, without_wal},
+    },
     tables::layout::expiry_key,
 };
 

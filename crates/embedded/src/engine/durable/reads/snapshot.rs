@@ -1,0 +1,157 @@
+//! Reads from a consistent view of all applied writes. A view combines a storage snapshot with the
+//! *dirty* keys that it needs, whose changes have not been written back to the storage engine yet.
+//! A small read therefore neither waits for the write-back of other keys nor makes the committer do
+//! it.
+//!
+//! The view copies those keys from the queue of dirty changes into a sorted *overlay*, which takes
+//! precedence over the snapshot.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{Budget, EngineError, ReservedRead};
+use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
+use parking_lot::MutexGuard;
+
+use super::{
+    cached_storage::read_mode,
+    dirty_keys::{DirtyKeyOverlay, covers},
+    page::read_page,
+    page_builder::PageBuilder,
+    partial_read::PartialRead,
+    read_view::ReadView,
+};
+use crate::{
+    engine::{
+        EngineSnapshot,
+        durable::{
+            database::DatabaseGeneration,
+            write_back::{dirty_queue::DirtyQueue, signal::Urgency},
+        },
+    },
+    limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
+    read_tier::ReadTier,
+    tables::{StorageEngine, write_set::DirtyKey},
+};
+
+/// How long an async worker waits for the lock on the queue of dirty changes. A small commit
+/// releases the lock within this time.
+const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
+
+/// A storage snapshot with the changes that have not been written back yet.
+pub(super) struct AppliedView<'a, T: StorageEngine> {
+    view: ReadView<'a, T>,
+    dirty: DirtyKeyOverlay,
+    /// The time at which to evaluate expiry. It is never earlier than the last write, because the
+    /// write may depend on an entry having expired.
+    now: Timestamp,
+    applied: Revision,
+    budget: &'a Budget,
+    scan_time: Duration,
+}
+
+/// The reads that a view must be able to serve.
+#[derive(Clone, Copy)]
+pub(crate) enum ViewScope<'a> {
+    /// One page of this scan.
+    Scan(&'a RangeQuery),
+    AnyRead,
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Returns a view of all applied writes for the reads in `scope`.
+    pub(crate) fn view<'a>(
+        &'a self,
+        scope: ViewScope<'_>,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &'a Budget,
+        scan_time: Duration,
+    ) -> Result<AppliedView<'a, T>, EngineError> {
+        let mut queue = self.lock_dirty_queue(tier)?;
+        let change_count = queue.change_count();
+
+        if should_write_back(&queue, scope) {
+            // If the storage engine rejects writes, the overlay has to hold all of these keys.
+            MutexGuard::unlocked(&mut queue, || self.try_write_back());
+        }
+
+        // While the lock is held, no record is applied and none leaves the queue.
+        let snapshot = self.storage.snapshot();
+        let position = self.position();
+        let changes: Vec<_> = needed_changes(&queue, scope)
+            .map(|change| (change.key.clone(), Arc::clone(&change.state)))
+            .collect();
+        drop(queue);
+
+        // Start a write-back, so that later scans have fewer changes to search.
+        if change_count >= SCAN_WRITE_BACK_CHANGES_MIN {
+            self.signal.notify(Urgency::Immediate);
+        }
+
+        // The changes are in log order, so the latest change of each key wins.
+        let mut dirty = DirtyKeyOverlay::new();
+        dirty.extend(changes);
+        Ok(AppliedView {
+            view: ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) },
+            dirty,
+            now: now.max(position.stamp),
+            applied: position.revision,
+            budget,
+            scan_time,
+        })
+    }
+
+    /// Locks the queue of dirty changes. Only a `Disk` read may wait for the lock or search a long
+    /// queue, so the other tiers fail with `WouldBlock` in those cases.
+    fn lock_dirty_queue(&self, tier: ReadTier) -> Result<MutexGuard<'_, DirtyQueue>, EngineError> {
+        if tier == ReadTier::Disk {
+            return Ok(self.dirty.lock());
+        }
+
+        let queue = self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?;
+        if queue.change_count() > SCAN_DIRTY_CHANGES_MAX {
+            return Err(EngineError::WouldBlock);
+        }
+        Ok(queue)
+    }
+}
+
+/// Returns whether to write back the dirty changes instead of sorting them into an overlay.
+fn should_write_back(queue: &DirtyQueue, scope: ViewScope<'_>) -> bool {
+    match scope {
+        // Such a view can live for seconds, so it should not keep dirty values in memory.
+        ViewScope::AnyRead => true,
+        ViewScope::Scan(_) if queue.change_count() <= SCAN_DIRTY_CHANGES_MAX => false,
+        ViewScope::Scan(_) => {
+            let first_beyond_limit = needed_changes(queue, scope).nth(SCAN_DIRTY_CHANGES_MAX);
+            first_beyond_limit.is_some()
+        }
+    }
+}
+
+/// Returns the changes that could affect the reads in `scope`.
+fn needed_changes<'a>(
+    queue: &'a DirtyQueue,
+    scope: ViewScope<'a>,
+) -> impl Iterator<Item = &'a DirtyKey> {
+    queue.changes().filter(move |change| match scope {
+        ViewScope::Scan(scan) => covers(scan, &change.key),
+        ViewScope::AnyRead => true,
+    })
+}
+
+impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let read = PartialRead::new(keys, keys.len(), self.now, self.budget, |key| {
+            self.dirty.get(key).map(Arc::as_ref).cloned()
+        })?;
+        self.view.get_many(read, |_| ())
+    }
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
+        let builder = PageBuilder::new(scan, self.now, self.budget, self.scan_time);
+        let mut page = read_page(builder, &self.view, &self.dirty)?;
+        page.value.applied = self.applied;
+        Ok(page)
+    }
+}

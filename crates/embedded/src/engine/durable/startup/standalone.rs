@@ -1,0 +1,166 @@
+//! Startup of a standalone node. Recovers the current database, fails if acknowledged writes are
+//! missing, and starts maintaining the high-water mark, which records the last acknowledged write
+//! outside the log.
+//!
+//! A revision that a client may have seen must never be issued again. Startup therefore *skips* a
+//! large range of revisions whenever writes may have been lost: after a restore, after a truncated
+//! log tail, and after the operator has accepted data loss by creating the file `ACCEPT_LOSS`.
+
+use std::path::Path;
+
+use kvstore_storage::{EngineError, OpenError, Position};
+
+use super::recover::{RecoveredDatabase, recover};
+use crate::{
+    data_dir::{
+        TokenPolicy,
+        data_directory::DataDirectory,
+        format::{DataFeature, allow_feature},
+        format_1_mark,
+        open_errors::{file_error, startup_error, unusable},
+    },
+    engine::durable::database::{DatabaseGeneration, EngineContext},
+    limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
+    log::wal::mark::{self, AppliedPosition, HighWaterMark, StoredHighWaterMark},
+    tables::StorageEngine,
+};
+
+pub(super) fn start_standalone<T: StorageEngine>(
+    storage: T,
+    context: &EngineContext,
+) -> Result<DatabaseGeneration<T>, OpenError> {
+    let directory = &context.directory;
+    let root = directory.root();
+    let path = directory.current();
+    let high_water_mark = read_high_water_mark(directory, &path);
+    let accepts_loss = mark::accepts_loss(root);
+
+    let RecoveredDatabase { database, log, was_truncated } =
+        recover(storage, context, high_water_mark.as_ref())?;
+
+    // A corrupt store is read-only, so skip the remaining steps, which modify the data directory.
+    if database.storage.corruption().is_some() {
+        return Ok(database);
+    }
+
+    // `mark_opened` deletes leftovers from crashes, so it runs only once the data is known to be
+    // intact.
+    directory.mark_opened().map_err(|error| unusable(root, &error))?;
+    // Raise the directory's format number, so that versions without field TTLs reject it.
+    allow_feature(root, directory.owner(), DataFeature::FieldTtls)
+        .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
+
+    let applied = database.applied_position();
+    let losses = PossibleLosses {
+        lost_until: high_water_mark.and_then(|mark| report_lost_writes(&mark, applied)),
+        accepts_loss,
+        is_newly_restored: is_newly_restored(directory, applied),
+        was_truncated,
+    };
+    skip_lost_revisions(&database, directory, &losses).map_err(startup_error)?;
+
+    // The access document is the stored list of API tokens. By default, a restored store does not
+    // keep the tokens of the original store.
+    if losses.is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
+        database.delete_access_document().map_err(startup_error)?;
+    }
+
+    if accepts_loss {
+        // The operator's acceptance of data loss is valid for one startup only, so delete the
+        // `ACCEPT_LOSS` file before serving requests.
+        mark::clear_accepted_loss(root).map_err(|error| unusable(root, &error))?;
+    }
+
+    // A failure to write the high-water mark does not prevent serving the data.
+    match HighWaterMark::create(root, directory.identity(), &path, database.applied_position()) {
+        Ok(mark) => log.set_high_water_mark(mark),
+        Err(error) => mark::log_write_failure(&error),
+    }
+    Ok(database)
+}
+
+/// The signs that the store has used revisions that the recovered data does not contain.
+struct PossibleLosses {
+    /// The revision and timestamp of the last acknowledged write, if that write is missing.
+    lost_until: Option<Position>,
+    /// Whether the file `ACCEPT_LOSS` exists. Without that file, a known loss fails the recovery.
+    accepts_loss: bool,
+    is_newly_restored: bool,
+    /// Whether recovery removed an unreadable tail from the log.
+    was_truncated: bool,
+}
+
+/// Reads the high-water mark of the database at `path`, and warns if it should have one but does
+/// not.
+fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
+    let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
+
+    // A new directory has no mark yet. A directory in the first data format may have a mark that
+    // holds a RocksDB sequence number, which only `format_1_mark` can read.
+    if let Err(reason) = &high_water_mark
+        && !directory.is_new()
+        && format_1_mark::acknowledged_sequence(path, directory.identity()).is_none()
+    {
+        tracing::warn!(
+            reason,
+            "there is no valid high-water mark, so startup cannot check whether acknowledged \
+             writes are missing"
+        );
+    }
+    high_water_mark.ok()
+}
+
+/// Logs an error if acknowledged writes are missing, and returns the position of the last one.
+fn report_lost_writes(
+    high_water_mark: &StoredHighWaterMark,
+    applied: AppliedPosition,
+) -> Option<Position> {
+    let lost = high_water_mark.lost_until(applied)?;
+
+    tracing::error!(
+        last_acknowledged = lost.revision.0,
+        last_revision = applied.position.revision.0,
+        "acknowledged writes are missing; starting without them because data loss was accepted"
+    );
+    Some(lost)
+}
+
+/// Returns whether the data was restored and its revision has not advanced since. Skipping
+/// revisions advances it, so a later startup does not skip again.
+///
+/// The directory's *lineage* describes the stores from which the data descends, and its *revision
+/// floor* is the highest revision that those stores may have issued. The restore of an empty store
+/// without a revision floor does not count, because it has no known revisions to avoid.
+fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
+    let Some(restored_revision) = directory.restored_at() else { return false };
+
+    let has_floor = directory.lineage().revision_floor.is_some();
+    let has_earlier_revisions = restored_revision.0 > 0 || has_floor;
+    has_earlier_revisions && restored_revision == applied.position.revision
+}
+
+/// Skips the revisions that lost writes may have used, because clients may have seen them.
+///
+/// `skip_revisions(position, margin)` continues `margin` revisions after the current revision or
+/// after `position`, whichever is higher. The default position thus skips only the margin.
+fn skip_lost_revisions<T: StorageEngine>(
+    database: &DatabaseGeneration<T>,
+    directory: &DataDirectory,
+    losses: &PossibleLosses,
+) -> Result<(), EngineError> {
+    if let Some(lost) = losses.lost_until {
+        database.skip_revisions(lost, RESTORED_REVISIONS_SKIPPED)
+    } else if losses.accepts_loss || losses.is_newly_restored {
+        // After a restore or an accepted data loss, later writes may have been lost even if the
+        // data reaches the high-water mark. Skip the revisions that they may have used.
+        let revision = directory.lineage().revision_floor.unwrap_or_default();
+        let floor = Position { revision, ..Position::default() };
+        database.skip_revisions(floor, RESTORED_REVISIONS_SKIPPED)
+    } else if losses.was_truncated {
+        // What looks like a torn write may be an acknowledged write that was corrupted later, so
+        // skip the revisions that it may have used.
+        database.skip_revisions(Position::default(), TRUNCATED_REVISIONS_SKIPPED)
+    } else {
+        Ok(())
+    }
+}
