@@ -3,25 +3,26 @@
 //! and continues after finding corruption. The filter blocks of SST files are not checked, because
 //! corruption there affects only performance.
 //!
-//! The *high-water mark* is a small file next to the database that records the last acknowledged
-//! write, which reveals a log that has lost its end. *Format 1* is the first data format. The
-//! server migrates such a database when it opens it, but the check reads the database as it is.
+//! The [high-water mark](crate::log::wal::mark) reveals a log that has lost its end. *Format 1* is
+//! the first data format. The server migrates such a database when it opens it, but the check reads
+//! the database as it is.
 
+mod database;
 mod entries;
 mod idempotency;
 mod index;
 mod log;
 mod meta;
-mod state;
+mod position_limit;
+mod report;
 mod values;
-mod walk;
 
 use std::path::Path;
 
 use kvstore_storage::{CheckFinding, CheckObserver, CheckSummary, OpenError};
 use rocksdb::{DB, Options};
 
-use self::state::IntegrityCheck;
+use self::{database::CheckedDatabase, position_limit::PositionLimit, report::CheckReport};
 use super::{errors::open_error, storage::RocksStorage};
 use crate::{
     data_dir::{RAFT_DIR, data_directory, format_1_mark},
@@ -135,18 +136,20 @@ fn check_database_against_mark(
         }
     };
 
-    let mut check = IntegrityCheck::new(&opened.storage.db, observer);
-    check.check_column_families(&families);
-    check.check_position(&opened.storage);
-    check.check_log(&opened, high_water_mark);
-    check.check_format_1_log(path, identity);
+    let db = &opened.storage.db;
+    let database = CheckedDatabase::new(db);
+    let mut report = CheckReport::new(observer);
+    meta::check_column_families(db, &mut report, &families);
+    let limit = PositionLimit::read(&database, &mut report, &opened.storage);
+    log::check_log(&mut report, &opened, high_water_mark);
+    log::check_format_1_log(db, &mut report, path, identity);
 
-    check.check_meta();
-    check.check_entries();
-    check.check_values();
-    check.check_expiry_index();
-    check.check_idempotency_records();
-    check.summary
+    meta::check_meta(&database, &mut report);
+    let counts = entries::check_entries(&database, &mut report, &limit);
+    values::check_values(&database, &mut report, &counts);
+    index::check_expiry_index(&database, &mut report, &counts);
+    idempotency::check_idempotency_records(&database, &mut report, &limit);
+    report.finish()
 }
 
 /// Opens a database read-only and lists the names of all its column families.
