@@ -11,6 +11,7 @@ mod disk;
 mod engine;
 mod entry_cache;
 mod expiry;
+mod inspect;
 mod limits;
 mod log;
 mod open;
@@ -22,24 +23,33 @@ mod store;
 mod tables;
 mod util;
 
+pub use crate::rocksdb::{CheckLog, check_database, check_embedded};
 pub use config::{ChangeRetention, EmbeddedConfig};
-pub use data_dir::{TokenPolicy, data_directory::DataDirectory, foreign_files};
-pub use disk::free_space::WriteAvailability;
+pub use data_dir::{
+    TokenPolicy,
+    data_directory::{DataDirectory, identify},
+    foreign_files,
+    format::DATA_FORMAT,
+};
+pub use disk::{file_system::trims_synchronously, free_space::WriteAvailability};
 pub use engine::{
     ArchiveRoleFn, DiskUsage, Engine, PartialPrefetch, PrefetchedHeaders, ReclaimCounts,
     WriteProposal,
 };
+pub use inspect::{
+    archive_location, archive_names, last_record, last_write, read_position, restore_point,
+};
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
 pub use open::{
-    CheckLog, DATA_FORMAT, archive_location, archive_names, begin_restore, check_database,
-    check_embedded, contains_store, identify, last_record, last_write, open_embedded,
-    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_with_budget,
-    read_position, restore_embedded, restore_point, trims_synchronously,
+    open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine,
+    open_memory_with_budget,
 };
 pub use read_tier::ReadTier;
 pub use restore::{
-    deletion_filter::DeletionFilter, from_archive::ArchiveRestore, from_backup::RestoredStore,
+    deletion_filter::DeletionFilter,
+    from_archive::{ArchiveRestore, begin_restore},
+    from_backup::{RestoredStore, contains_store, restore_embedded},
 };
 pub use tables::{
     EngineStats, ReadMode, ScanRange, StorageEngine, Table, layout::ExpiredEntry,

@@ -37,8 +37,19 @@ use crate::{
     limits::RESTORED_REVISIONS_RANDOM_MAX,
     log::wal::mark::AppliedPosition,
     restore::deletion_filter::DeletionFilter,
+    rocksdb::RocksStorage,
     tables::StorageEngine,
 };
+
+/// Starts restoring a data directory from an archive. Blocks.
+///
+/// # Errors
+/// Fails if the directory contains data, is in use or cannot be written.
+pub fn begin_restore(
+    data_dir: &Path,
+) -> Result<ArchiveRestore<impl StorageEngine + use<>>, OpenError> {
+    ArchiveRestore::<RocksStorage>::new(data_dir)
+}
 
 /// A data directory that is being restored. Dropping it before [`finish`](Self::finish) removes
 /// everything that was written.
@@ -53,7 +64,7 @@ pub struct ArchiveRestore<T> {
 }
 
 impl<T: StorageEngine> ArchiveRestore<T> {
-    pub(crate) fn new(root: &Path) -> Result<Self, OpenError> {
+    fn new(root: &Path) -> Result<Self, OpenError> {
         Ok(Self {
             replay: None,
             target: RestoreDestination::begin::<T>(root)?,
@@ -118,9 +129,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     }
 }
 
-/// Returns the *lineage* of a store that was restored to `point`, which describes where its data
-/// comes from. `continued` is the last restored record, and `abandoned` is the last record of the
-/// history that a point-in-time restore discards. The store's revisions skip past `revision_floor`.
+/// Returns the lineage of a store that was restored to `point`.
 fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> io::Result<Lineage> {
     // The new store continues above the highest revision in the archive. Another store that was
     // restored from this archive, and ran without archiving, would have continued from the same

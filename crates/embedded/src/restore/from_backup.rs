@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    Cleanup, OpenError, Position, create_private_dir, creating_directories,
+    BackupDir, BackupError, Cleanup, OpenError, Position, create_private_dir, creating_directories,
     permissions::{AccessPurpose, chown_to_dir_owner},
     remove_busy_dir, remove_world_access,
 };
@@ -18,6 +18,7 @@ use kvstore_storage::{
 use super::unwritten::{is_unwritten, not_empty_error};
 use crate::{
     data_dir::{
+        TokenPolicy,
         current::{CurrentFile, FIRST_DATABASE},
         data_directory::{self, DataDirectory, RESTORING},
         format::DirectoryOwner,
@@ -31,10 +32,12 @@ use crate::{
         reserve,
         small_files::{remove_if_exists, write_atomically},
     },
+    engine::durable::read_only,
     log::{
         archive_retention,
         wal::mark::{self, AppliedPosition, HighWaterMark},
     },
+    rocksdb::RocksStorage,
     tables::StorageEngine,
 };
 
@@ -49,6 +52,53 @@ pub struct RestoredStore {
     /// The document that held the original store's API tokens, whether or not the restore kept
     /// them.
     pub access_document: Option<Bytes>,
+}
+
+/// Creates a data directory from a backup. Calls `progress` with the size of each copied chunk.
+/// Blocks.
+///
+/// # Errors
+/// Fails if the backup is corrupt, or if the directory contains data, is in use or cannot be
+/// written. Any restored files are then deleted.
+pub fn restore_embedded(
+    backup: &BackupDir,
+    data_dir: &Path,
+    tokens: TokenPolicy,
+    progress: &mut dyn FnMut(u64),
+) -> Result<RestoredStore, BackupError> {
+    let target = RestoreDestination::begin::<RocksStorage>(data_dir)?;
+    let end = read_only::applied_position::<RocksStorage>(&backup.data_dir())
+        .map_err(corrupt_backup_error)?;
+    let position = end.position;
+
+    let expected = backup.manifest().revision();
+    if position.revision < expected {
+        return Err(BackupError::Corrupt(format!(
+            "it ends at revision {}, but its manifest specifies revision {expected}",
+            position.revision
+        )));
+    }
+
+    backup.copy_to(&target.database(), progress)?;
+    let access_document = read_only::access_document::<RocksStorage>(&target.database())?;
+
+    let lineage = Lineage { tokens, ..Lineage::default() };
+    let identity = target
+        .finish(&backup.manifest().identity, end, &lineage)
+        .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
+    Ok(RestoredStore { identity, position, access_document })
+}
+
+/// Returns whether a directory contains a store that is in use or has ever been written to, which
+/// a restore must not replace. Blocks.
+#[must_use]
+pub fn contains_store(data_dir: &Path) -> bool {
+    if !data_dir.join("IDENTITY").exists() {
+        return false;
+    }
+
+    let may_be_in_use = lock::check_unlocked(data_dir).is_err();
+    may_be_in_use || !is_unwritten::<RocksStorage>(data_dir)
 }
 
 /// A data directory that is being restored. Dropping it before `finish` deletes the restored files.
@@ -78,7 +128,8 @@ impl RestoreDestination {
         creating_directories(|| Self::claim::<T>(root, identity))
     }
 
-    /// Creates, locks and marks the directory, and arranges for the removal of an unfinished restore.
+    /// Creates, locks and marks the directory, and arranges for the removal of an unfinished
+    /// restore.
     fn claim<T: StorageEngine>(root: &Path, identity: NewIdentity) -> Result<Self, OpenError> {
         let created_root = !root.exists();
         create_private_dir(root).map_err(|error| unusable(root, error))?;
@@ -156,16 +207,6 @@ impl RestoreDestination {
     }
 }
 
-/// Returns whether a directory contains a store that a restore must not replace.
-pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
-    if !root.join("IDENTITY").exists() {
-        return false;
-    }
-
-    let may_be_in_use = lock::check_unlocked(root).is_err();
-    may_be_in_use || !is_unwritten::<T>(root)
-}
-
 /// Returns whether the directory contains anything other than the remains of an interrupted
 /// restore.
 fn contains_data(root: &Path) -> Result<bool, OpenError> {
@@ -204,5 +245,13 @@ fn remove_restored_files(root: &Path, created_root: bool) {
     let lock_removed = fs::remove_file(root.join("LOCK")).is_ok();
     if lock_removed && created_root {
         let _ = fs::remove_dir(root);
+    }
+}
+
+/// Reports a corrupt database inside a backup as a corrupt backup.
+fn corrupt_backup_error(error: OpenError) -> BackupError {
+    match error {
+        OpenError::Corrupt(reason) | OpenError::Other(reason) => BackupError::Corrupt(reason),
+        error => error.into(),
     }
 }

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kvstore_storage::{EngineError, OpenError};
-use kvstore_types::{Key, Revision, Timestamp};
+use kvstore_types::Key;
 
 use super::{database::WAL_DIR, reads::read_stored::read_stored_value, startup::recover};
 use crate::{
-    data_dir::{data_directory, open_errors::file_error},
+    data_dir::open_errors::file_error,
     limits::CHECK_MEMORY_MB,
-    log::wal::{RecordId, WalRecovery, mark::AppliedPosition},
+    log::wal::{WalRecovery, mark::AppliedPosition},
     tables::{StorageEngine, applied_tip::AppliedLogTip, stored_meta::stored_tip},
 };
 
@@ -64,25 +64,4 @@ pub(crate) fn tip<T: StorageEngine>(path: &Path) -> Result<AppliedLogTip, OpenEr
 pub(crate) fn access_document<T: StorageEngine>(path: &Path) -> Result<Option<Bytes>, OpenError> {
     read_stored_value(&T::open_read_only(path, TIP_MEMORY_MB)?, &Key::of_access_document())
         .map_err(|error| OpenError::Corrupt(error.to_string()))
-}
-
-/// Returns the time of the last write to a data directory that is not in use, or `None` if it
-/// cannot be read.
-pub(crate) fn last_write<T: StorageEngine>(root: &Path) -> Option<Timestamp> {
-    let stamp = open_current::<T>(root)?.applied_position().ok()?.position.stamp;
-    (stamp != Timestamp::ZERO).then_some(stamp)
-}
-
-/// Returns the last log record of a standalone node that is not running, and the store's revision
-/// once that record is applied.
-pub(crate) fn last_record<T: StorageEngine>(root: &Path) -> Option<(RecordId, Revision)> {
-    let database = open_current::<T>(root)?;
-    let (last, _) = database.log.last();
-    let applied = database.applied_position().ok()?;
-    Some((last, applied.position.revision))
-}
-
-fn open_current<T: StorageEngine>(root: &Path) -> Option<ReadOnlyDatabase<T>> {
-    let view = data_directory::inspect(root).ok()?;
-    ReadOnlyDatabase::open(&view.database?, &view.identity, CHECK_MEMORY_MB).ok()
 }
