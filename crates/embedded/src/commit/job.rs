@@ -1,4 +1,4 @@
-//! The jobs that wait in the queue of the committer, which is the thread that applies all writes.
+//! The jobs that wait in the committer's queue.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use kvstore_storage::{EngineError, StoreError, WriteSize};
 use kvstore_types::{RestoreBatch, RestoreOutcome};
 use tokio::sync::oneshot;
 
-use super::{bulk_gate::permit::BulkPermit, delivery::OutcomeDelivery};
+use super::{bulk_gate::permit::BulkPermit, committer::OutcomeDelivery};
 use crate::engine::WriteProposal;
 
 pub(super) enum CommitterJob {

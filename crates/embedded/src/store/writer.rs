@@ -1,13 +1,9 @@
-//! The write path, which consists of the committer, the store clock, the expiry sweeper and the
-//! watchdog. They start and stop together. On a standalone node they live as long as the store, and
-//! in a cluster they live as long as the node is the leader.
+//! The write path, which consists of the [`Committer`], the [`StoreClock`], the expiry [`sweeper`]
+//! and the [`watchdog`]. They start and stop together. On a standalone node they live as long as the
+//! store, and in a cluster they live as long as the node is the leader.
 //!
-//! The *committer* is the thread that applies the writes. The *store clock* timestamps them, and
-//! its *discipline* controls how closely it follows the system clock. The *sweeper* deletes expired
-//! entries, and the *watchdog* detects stalled writes.
-//!
-//! A bulk write needs a *permit* from the *bulk gate*, which limits the bulk work in progress so
-//! that small writes do not wait long. A small write passes the gate without a permit.
+//! Before a write is queued for the committer, it passes the [`BulkGate`] and has its headers
+//! prefetched. A small write passes the gate without a permit.
 
 use std::{sync::Arc, time::Duration};
 

@@ -27,11 +27,8 @@ use std::{
 use kvstore_storage::{CompactionReporter, EngineError, OpenError};
 
 pub use self::layout::Table;
-use crate::{
-    config::EmbeddedConfig,
-    data_dir::data_directory::DataDirectory,
-    tables::{ write_pressure::WritePressure, write_set::WriteSet},
-};
+use self::{write_pressure::WritePressure, write_set::WriteSet};
+use crate::{config::EmbeddedConfig, data_dir::data_directory::DataDirectory};
 
 /// The current values of an engine's gauges, keyed by their documented metric names.
 pub type EngineStats = Vec<(&'static str, f64)>;
@@ -184,7 +181,8 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         reporter.finish(Ok(()));
     }
 
-    /// Returns how a bulk write should be delayed if `bytes` are about to be written. Must not block.
+    /// Returns how a bulk write should be delayed if `bytes` are about to be written. Must not
+    /// block.
     fn write_pressure(&self, _bytes: u64) -> WritePressure {
         WritePressure::None
     }
@@ -213,4 +211,11 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
     fn stats(&self) -> EngineStats {
         EngineStats::new()
     }
+}
+
+/// Starts a flush, so that more of the log can be deleted. If the flush fails, the next write
+/// reports the error.
+pub(crate) fn start_flush(storage: &impl StorageEngine) {
+    let wait = false;
+    let _ = storage.flush(wait);
 }

@@ -1,8 +1,7 @@
-//! Reads the storage engine's `meta` table, which holds named values and the *tip*. The tip is the
-//! last log record that the storage engine contains.
+//! Reads the storage engine's `meta` table, which holds named values and the [`AppliedLogTip`].
 
 use bytes::Bytes;
-use kvstore_storage::EngineError;
+use kvstore_storage::{EngineError, RecordId};
 
 use crate::tables::{
     ReadMode, StorageEngine, Table,
@@ -29,4 +28,10 @@ pub(crate) fn stored_meta(
 /// yields the default.
 pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<AppliedLogTip, EngineError> {
     Ok(stored.map(AppliedLogTip::decode).transpose()?.unwrap_or_default())
+}
+
+/// Returns the last record that the storage engine has flushed.
+pub(crate) fn last_flushed_record(storage: &impl StorageEngine) -> Result<RecordId, EngineError> {
+    let stored = storage.get_flushed(Table::Meta, POSITION_KEY)?;
+    Ok(decode_tip(stored.as_deref())?.record)
 }

@@ -1,10 +1,10 @@
 //! Bounds the bulk work in progress, so that a small write waits for about one large batch at most.
 //! Small writes skip the gate.
 //!
-//! Medium and large writes wait in separate *lanes*, in the order of their [`BulkRank`]. Each lane
-//! hands out permits (`bulk_permit.rs`) until the total cost of its writes would fill one commit
-//! group. The wait fails once the lane has made no progress for `queue_wait`, or after
-//! `BULK_QUEUE_WAITS_MAX` times that duration in total.
+//! A *bulk write* is a medium or large batch. The two sizes wait in separate *lanes*, in the order
+//! of their [`BulkRank`]. Each lane hands out permits (`permit.rs`) until the total cost of its
+//! writes would fill one commit group. The wait fails once the lane has made no progress for
+//! `queue_wait`, or after `BULK_QUEUE_WAITS_MAX` times that duration in total.
 //!
 //! A write already has its body and its key locks when it takes a permit. A holder therefore never
 //! waits for another write, which rules out a deadlock. Applying a Raft entry needs no permit.

@@ -1,9 +1,8 @@
-//! The permit that a bulk write holds from `bulk_gate/mod.rs` until its commit has ended.
+//! The permit that a bulk write holds from the [gate](super) until its commit has ended.
 //!
-//! Writes of one size class share a *lane*. Writes that wait in it time out only if the lane makes
-//! no progress, so the holder of a permit reports its progress. The holder also waits while the
-//! engine is behind on flushes or compactions, because the committer would otherwise have to sleep,
-//! which would delay all writes.
+//! Writes that wait in a lane time out only if the lane makes no progress, so the holder of a
+//! permit reports its progress. The holder also waits while the engine is behind on flushes or
+//! compactions, because the committer would otherwise have to sleep, which would delay all writes.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -80,9 +79,8 @@ impl BulkPermit {
         self.lane.throttled.increment(is_throttled.into());
     }
 
-    /// Waits for the *prefetch*, which reads the current state of the write's keys and has its own
-    /// time limit. A slow prefetch counts as progress, so that the writes behind it do not time
-    /// out.
+    /// Waits for the prefetch, which has its own time limit. A slow prefetch counts as progress, so
+    /// that the writes behind it do not time out.
     pub(crate) async fn await_prefetch<T>(&self, prefetch: impl Future<Output = T>) -> T {
         let mut prefetch = pin!(prefetch);
         loop {

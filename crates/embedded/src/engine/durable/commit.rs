@@ -1,25 +1,71 @@
-//! Commits records to the open database (a `DatabaseGeneration`). A *group* is the batches that
-//! share one sync. `commit_group` evaluates them into one record, and `commit` passes that record
-//! to the log, which syncs it and then has `apply.rs` make it visible.
+//! Commits a group of batches to the open database, in three steps:
+//!
+//! 1. Each batch is evaluated against the stored state plus the changes of the earlier batches in
+//!    the group. This writes nothing, and yields one outcome per batch and one `CommitRecord`.
+//! 2. The commit log makes that record durable with one sync.
+//! 3. The log calls [`AppliedState::apply`], which makes all changes visible together, as dirty
+//!    data in memory.
+//!
+//! Evaluation takes a key's header or value from the first of these sources that has it:
+//!
+//! - The changes of earlier batches in the group.
+//! - The data that was prefetched before the batch was queued, unless the key has changed since.
+//! - The stored state, which may need a disk read.
 
-use kvstore_storage::{EngineError, deliberate_bug};
-use kvstore_types::{Outcome, Timestamp};
+use foldhash::HashMap;
+use kvstore_storage::{EngineError, Position, SpaceClass, deliberate_bug};
+use kvstore_types::{
+    Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Mutation, Outcome,
+    Revision, Timestamp, Value, evaluate, next_stamp,
+};
+use parking_lot::MutexGuard;
 
-use super::database::DatabaseGeneration;
+use super::{DurableEngine, database::DatabaseGeneration, idempotency};
 use crate::{
-    commit::evaluate_group::{GroupEvaluation, evaluate_group},
-    engine::WriteProposal,
-    log::commit_record::CommitRecord,
-    tables::StorageEngine,
+    engine::{PrefetchedHeaders, WriteProposal},
+    log::{
+        applied_state::AppliedState,
+        commit_record::{
+            CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
+            is_out_of_line,
+        },
+        recent_changes::RecentChanges,
+        wal::RecordId,
+    },
+    read_tier::ReadTier,
+    tables::{StorageEngine, applied_tip::AppliedLogTip},
 };
 
-impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Evaluates and commits a group. The caller must hold the write lock.
-    pub(super) fn commit_group(
+type GroupOutcomes = Vec<Result<Outcome, EngineError>>;
+
+impl<T: StorageEngine> DurableEngine<T> {
+    /// Commits a group under the write lock.
+    pub(super) fn lock_and_commit(
         &self,
         group: &[WriteProposal],
         proposed_stamp: Timestamp,
-    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    ) -> Result<GroupOutcomes, EngineError> {
+        let _writer = self.lock_writer();
+        let database = self.database.load();
+
+        match database.commit_group(group, proposed_stamp) {
+            // Removing data must work on a full disk, so release the reserved space and try again.
+            Err(EngineError::NoSpace(_)) if has_removal(group) => {
+                database.disk.free_disk_space(database.storage());
+                database.commit_group(group, proposed_stamp)
+            }
+            result => result,
+        }
+    }
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Evaluates and commits a group. The caller must hold the write lock.
+    fn commit_group(
+        &self,
+        group: &[WriteProposal],
+        proposed_stamp: Timestamp,
+    ) -> Result<GroupOutcomes, EngineError> {
         // This is `None` if disk space need not be checked, for example because there is plenty.
         let mut space = self.space_budget(group);
         let GroupEvaluation { outcomes, mut record, decided_at } =
@@ -76,23 +122,352 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
         // A write cannot be rejected once it is logged, because the next startup would replay it.
         // So if the storage engine may be unable to accept the write, check that before logging.
-        let needs_health_check =
-            self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
-        if needs_health_check {
-            self.check_health().map_err(|error| self.record_if_disk_full(error))?;
-        }
+        self.disk.check_writable(self.storage())?;
 
-        self.log.commit(record, self).map_err(|error| self.record_if_disk_full(error))?;
+        self.log.commit(record, self).map_err(|error| self.disk.record_if_disk_full(error))?;
 
-        self.maybe_purge_log();
+        self.disk.maybe_purge_log(self.storage());
         Ok(())
     }
 
-    /// Enters the disk-full state if `error` reports a lack of space, and returns `error`.
-    fn record_if_disk_full(&self, error: EngineError) -> EngineError {
-        if let EngineError::NoSpace(reason) = &error {
-            self.full_disk.record_failure(reason);
-        }
-        error
+    /// Applies a logged record in memory, which makes it visible to readers and queues it for
+    /// write-back.
+    pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
+        let tip = AppliedLogTip {
+            position: record.position,
+            record: id,
+            idempotency_bytes: record.idempotency_bytes,
+        };
+
+        let cache_write = self.cached.cache().begin_write(id.number, record.keys.len());
+        let _locked_queue = self.dirty.add_record(record, tip, |change| {
+            let entry = match &change.after {
+                NewState::Put(header, value) => Some((*header, value)),
+                NewState::Deleted(_) | NewState::Expired => None,
+            };
+            cache_write.put(&change.key, entry)
+        });
+
+        // Publish the new position before the keys become visible, which happens when the two
+        // guards are dropped. A reader that finds one of the keys then never sees an older
+        // position.
+        let before = self.applied.publish(tip, record);
+        self.idempotency_eviction.note_applied(record, before.position.stamp);
     }
+}
+
+impl<T: StorageEngine> AppliedState for DatabaseGeneration<T> {
+    fn generation(&self) -> u64 {
+        self.applied.generation()
+    }
+
+    fn position(&self) -> Position {
+        self.applied.position()
+    }
+
+    fn idempotency_bytes(&self) -> u64 {
+        self.applied.idempotency_bytes()
+    }
+
+    fn recent_changes(&self) -> MutexGuard<'_, RecentChanges> {
+        self.applied.recent_changes()
+    }
+
+    fn header(&self, key: &Key) -> Result<Option<Header>, EngineError> {
+        self.cached.stored_header(key, ReadTier::Disk)
+    }
+
+    fn value(&self, key: &Key) -> Result<Value, EngineError> {
+        self.cached.stored_value(key)
+    }
+
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError> {
+        idempotency::find_record(&self.dirty, self.storage(), key)
+    }
+
+    fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
+        self.disk.full_disk().record_success();
+        self.apply_logged(id, record);
+
+        // Data that cannot be written back yet is served from memory, up to the limit for dirty
+        // data.
+        self.dirty.write_back_later(&self.write_back_target()).map_err(|error| {
+            EngineError::Write(format!("a write was logged but could not be applied: {error}"))
+        })
+    }
+}
+
+struct GroupEvaluation {
+    /// One outcome per batch, in the order of the batches.
+    outcomes: GroupOutcomes,
+    record: CommitRecord,
+    /// The timestamp at which the last batch was evaluated.
+    decided_at: Timestamp,
+}
+
+/// Evaluates the batches that `admit` accepts. Each other batch fails with its error.
+fn evaluate_group<S: AppliedState>(
+    state: &S,
+    proposals: &[WriteProposal],
+    proposed_stamp: Timestamp,
+    mut admit: impl FnMut(&WriteProposal) -> Result<(), EngineError>,
+) -> GroupEvaluation {
+    let item_count = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
+    let changes = GroupChanges::new(state, item_count);
+    let mut group = GroupBuilder { state, decided_at: changes.record.position.stamp, changes };
+
+    let outcomes: GroupOutcomes = proposals
+        .iter()
+        .map(|proposal| admit(proposal).and_then(|()| group.add(proposal, proposed_stamp)))
+        .collect();
+    GroupEvaluation { outcomes, record: group.changes.record, decided_at: group.decided_at }
+}
+
+/// A commit group that is being evaluated.
+struct GroupBuilder<'a, S> {
+    state: &'a S,
+    changes: GroupChanges<'a>,
+    decided_at: Timestamp,
+}
+
+impl<'a, S: AppliedState> GroupBuilder<'a, S> {
+    /// Evaluates a batch and adds its changes to the group. An error affects only this batch, and
+    /// none of its changes are added.
+    fn add(
+        &mut self,
+        proposal: &'a WriteProposal,
+        proposed_stamp: Timestamp,
+    ) -> Result<Outcome, EngineError> {
+        let current_headers = self.current_headers(proposal)?;
+        let idempotency_key = proposal.batch.idempotency().map(|(key, _)| key);
+        let current_record = match idempotency_key {
+            Some(key) => self.idempotency_record(key)?,
+            None => None,
+        };
+
+        let position = self.changes.next_position(proposed_stamp);
+        self.decided_at = position.stamp;
+        let Evaluation { outcome, changes, record: new_record } = evaluate(
+            &proposal.batch,
+            &current_headers,
+            |key| self.value(proposal, key),
+            current_record.as_ref(),
+            position.revision,
+            position.stamp,
+        )?;
+
+        let has_succeeded = matches!(outcome, Outcome::Unchanged | Outcome::Applied(_));
+        if has_succeeded {
+            self.changes.remove_expired_deleted_keys(proposal, &current_headers, position.stamp);
+        }
+        if changes.is_empty() && new_record.is_none() {
+            return Ok(outcome);
+        }
+
+        self.changes.add_changes(changes, position.revision);
+        if let Some(key) = idempotency_key
+            && let Some(new_record) = new_record
+        {
+            self.changes.add_idempotency_record(key, new_record, current_record.as_ref());
+        }
+        self.changes.record.position = position;
+        Ok(outcome)
+    }
+
+    /// Returns the current header of each item's key, including the group's changes so far.
+    fn current_headers(
+        &self,
+        proposal: &'a WriteProposal,
+    ) -> Result<Vec<Option<Header>>, EngineError> {
+        let recent = self.state.recent_changes();
+        let items = proposal.batch.items().iter().enumerate();
+        items
+            .map(|(index, item)| self.current_header(proposal, index, &item.key, &recent))
+            .collect()
+    }
+
+    /// Returns the current header of `key`, which belongs to the batch's item at `index`.
+    #[inline]
+    fn current_header(
+        &self,
+        proposal: &WriteProposal,
+        index: usize,
+        key: &Key,
+        recent: &RecentChanges,
+    ) -> Result<Option<Header>, EngineError> {
+        match self.changes.new_state(key) {
+            Some(NewState::Put(header, _)) => return Ok(Some(*header)),
+            Some(NewState::Deleted(_) | NewState::Expired) => return Ok(None),
+            None => {}
+        }
+
+        if let Some(prefetched) = self.prefetched(proposal, key, recent)
+            && let Some(header) = prefetched.headers.get(index)
+        {
+            return Ok(*header);
+        }
+
+        // A key that changed after the prefetch is usually still in memory.
+        self.state.header(key)
+    }
+
+    /// Returns the current value of a key, including the group's changes so far.
+    fn value(&self, proposal: &WriteProposal, key: &Key) -> Result<Value, EngineError> {
+        if let Some(NewState::Put(_, value)) = self.changes.new_state(key) {
+            return Ok(value.clone());
+        }
+
+        let prefetched = self.prefetched(proposal, key, &self.state.recent_changes());
+        match prefetched.and_then(|prefetched| prefetched.values.get(key)) {
+            Some(value) => Ok(value.clone()),
+            None => self.state.value(key),
+        }
+    }
+
+    /// Returns the current record of an idempotency key, including the group's changes so far.
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError> {
+        match self.changes.idempotency_record(key) {
+            Some(record) => Ok(Some(record.clone())),
+            None => self.state.idempotency_record(key),
+        }
+    }
+
+    /// Returns the data that was read before the batch was queued, if it is still valid for this
+    /// key.
+    fn prefetched<'b>(
+        &self,
+        proposal: &'b WriteProposal,
+        key: &Key,
+        recent: &RecentChanges,
+    ) -> Option<&'b PrefetchedHeaders> {
+        let prefetched = proposal.headers.as_ref()?;
+
+        // Prefetched data is invalid if the store's contents have since been replaced.
+        let is_valid = prefetched.generation == self.state.generation()
+            && recent.unchanged_since(key, prefetched.as_of);
+        is_valid.then_some(prefetched)
+    }
+}
+
+/// Collects the changes of a group into one record, and indexes them so that each batch can see the
+/// changes of the earlier batches.
+struct GroupChanges<'a> {
+    record: CommitRecord,
+    /// For each key, the index of its latest change in `record.keys`.
+    change_indexes: HashMap<&'a Key, usize>,
+    idempotency_records: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
+}
+
+impl<'a> GroupChanges<'a> {
+    /// Starts a group that follows `state` and has room for the changes of `item_count` items.
+    fn new(state: &impl AppliedState, item_count: usize) -> Self {
+        let position = state.position();
+        let idempotency_bytes = state.idempotency_bytes();
+        let mut changes = Self {
+            record: CommitRecord { position, idempotency_bytes, ..CommitRecord::default() },
+            change_indexes: HashMap::default(),
+            idempotency_records: HashMap::default(),
+        };
+
+        changes.change_indexes.reserve(item_count);
+        changes.record.keys.reserve(item_count);
+        changes
+    }
+
+    /// Returns the position that the next batch gets if it changes anything.
+    fn next_position(&self, proposed_stamp: Timestamp) -> Position {
+        let last = self.record.position;
+        Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed_stamp) }
+    }
+
+    /// Adds the changes of the batch with this revision.
+    fn add_changes(&mut self, changes: Vec<Change<'a>>, revision: Revision) {
+        for Change { item, before, after } in changes {
+            let after = match after {
+                Some((header, value)) => NewState::Put(header, value),
+                None => NewState::Deleted(revision),
+            };
+            self.add_key_change(&item.key, before, after);
+        }
+    }
+
+    /// Removes the expired entries whose keys a batch deletes. Evaluation treats these keys as
+    /// missing and changes nothing, so the entries would reappear if the clock moved back.
+    fn remove_expired_deleted_keys(
+        &mut self,
+        proposal: &'a WriteProposal,
+        headers: &[Option<Header>],
+        now: Timestamp,
+    ) {
+        for (item, header) in proposal.batch.items().iter().zip(headers) {
+            if matches!(item.mutation, Mutation::Delete)
+                && let Some(expires_at) = header.and_then(|header| header.expires_at)
+                && expires_at <= now
+            {
+                // A point-in-time restore selects records by their timestamps. A restore to a time
+                // before the expiry must keep the entry, so the record must not be dated earlier.
+                self.record.position.stamp = self.record.position.stamp.max(expires_at);
+                self.add_key_change(&item.key, *header, NewState::Expired);
+            }
+        }
+    }
+
+    #[inline]
+    fn add_key_change(&mut self, key: &'a Key, before: Option<Header>, after: NewState) {
+        let before = before.map(previous_entry);
+        self.change_indexes.insert(key, self.record.keys.len());
+        self.record.keys.push(KeyChange { key: key.clone(), before, after });
+    }
+
+    fn add_idempotency_record(
+        &mut self,
+        key: &'a IdempotencyKey,
+        record: IdempotencyRecord,
+        replaced: Option<&IdempotencyRecord>,
+    ) {
+        let total_bytes = self.record.idempotency_bytes + stored_bytes(key, &record);
+        let freed_bytes = replaced.map_or(0, |replaced| stored_bytes(key, replaced));
+        self.record.idempotency_bytes = total_bytes.saturating_sub(freed_bytes);
+
+        self.record.idempotency_changes.push(IdempotencyChange::Inserted {
+            key: key.clone(),
+            record: record.clone(),
+            replaced: replaced.map(|replaced| replaced.stamp),
+        });
+        self.idempotency_records.insert(key, record);
+    }
+
+    /// Returns the new state of a key if the group has changed it.
+    fn new_state(&self, key: &Key) -> Option<&NewState> {
+        let index = self.change_indexes.get(key)?;
+        Some(&self.record.keys.get(*index)?.after)
+    }
+
+    /// Returns the record of an idempotency key if the group has stored one.
+    fn idempotency_record(&self, key: &IdempotencyKey) -> Option<&IdempotencyRecord> {
+        self.idempotency_records.get(key)
+    }
+}
+
+pub(super) fn previous_entry(header: Header) -> PreviousEntry {
+    PreviousEntry {
+        revision: header.revision,
+        expires_at: header.expires_at,
+        is_out_of_line: is_out_of_line(header.value_len),
+    }
+}
+
+/// Returns the size with which an idempotency record counts toward the total.
+fn stored_bytes(key: &IdempotencyKey, record: &IdempotencyRecord) -> u64 {
+    u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
+}
+
+fn has_removal(group: &[WriteProposal]) -> bool {
+    group.iter().any(|proposal| proposal.class == SpaceClass::Removal)
 }

@@ -5,9 +5,8 @@
 //! atomically with the entries. An entry that is still in the index has therefore not been
 //! overwritten, so it can be deleted without reading its record from disk.
 //!
-//! A committed write reaches the storage engine, and thus the index, only at *write-back*. The
-//! methods here therefore run write-back before they read the index. `WhenFull` selects whether
-//! write-back waits or fails on a full disk.
+//! The index lacks the dirty changes, so the methods here run [write-back](super::write_back)
+//! before they read it. `WhenFull` selects whether write-back waits or fails on a full disk.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -15,7 +14,7 @@ use kvstore_storage::{EngineError, Position, early_evictions, limits::GROUP_BYTE
 use kvstore_types::Timestamp;
 
 use super::{
-    database::DatabaseGeneration, idempotency::stamps_of_live_records, write_back::writer::WhenFull,
+    database::DatabaseGeneration, idempotency::stamps_of_live_records, write_back::WhenFull,
 };
 use crate::{
     engine::ReclaimCounts,
@@ -50,7 +49,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         let mut expired_entries = Vec::new();
         let mut bytes = 0;
-        self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
+        self.storage().scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
             if expired_entries.len() == limit || bytes >= GROUP_BYTES_MAX {
                 return Ok(ControlFlow::Break(()));
             }
@@ -67,7 +66,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(super) fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
         self.write_back(WhenFull::Wait)?;
         let span = ScanRange { lower: first_expiry_key_after(after), ..ScanRange::default() };
-        self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
+        self.storage().scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
             Ok(ControlFlow::Break(parse_expiry_key(index_key)?.expires_at))
         })
     }
@@ -82,17 +81,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         confirmed: Timestamp,
         proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
-        if self.storage.corruption().is_some() {
+        if self.storage().corruption().is_some() {
             return Ok(ReclaimCounts::default());
         }
 
-        if !expired_entries.is_empty() || self.idempotency_bytes() > 0 {
+        if !expired_entries.is_empty() || self.applied.idempotency_bytes() > 0 {
             // The indexes must be up to date. Write-back blocks other writes, so it runs only if
             // there may be something to delete.
             self.write_back(WhenFull::Fail)?;
         }
 
-        let before = self.position();
+        let before = self.applied.position();
         // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
         // only if time has advanced.
         let position = Position { stamp: before.stamp.max(proposed_stamp), ..before };
@@ -100,11 +99,15 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let removable =
             expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp);
         let keys = self.deletions_for_indexed(removable)?;
-        let (evictions, freed_bytes) = self.expired_idempotency_records(confirmed)?;
+        let (evictions, freed_bytes) = self.idempotency_eviction.select(
+            self.storage(),
+            self.applied.idempotency_bytes(),
+            confirmed,
+        )?;
         let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
         let evicted_early = stamps_of_live_records(&evictions, confirmed);
 
-        let idempotency_bytes = self.idempotency_bytes().saturating_sub(freed_bytes);
+        let idempotency_bytes = self.applied.idempotency_bytes().saturating_sub(freed_bytes);
         let record = CommitRecord {
             position,
             idempotency_bytes,
@@ -137,7 +140,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let span = ScanRange { lower: first.clone(), upper, reverse: false };
 
         let mut deletions = Vec::with_capacity(by_index_key.len());
-        self.storage.scan(
+        self.storage().scan(
             Table::Expiry,
             span,
             None,

@@ -1,12 +1,10 @@
-//! The writes that the store makes on its own behalf, at startup or to correct its clock. A
-//! *position* is the revision and the timestamp (`stamp`) that the store has reached.
+//! The writes that the store makes on its own behalf, at startup or to correct its clock.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Key, Revision, Timestamp};
 
-use super::database::DatabaseGeneration;
+use super::{commit::previous_entry, database::DatabaseGeneration};
 use crate::{
-    commit::group_changes::previous_entry,
     log::commit_record::{CommitRecord, KeyChange, NewState},
     read_tier::ReadTier,
     tables::StorageEngine,
@@ -17,10 +15,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// the position of the last write that is known to be lost. Later writes may have been lost
     /// too, so the counter skips another `revisions` as a margin.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
-        let before = self.position();
+        let before = self.applied.position();
         let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
         let position = Position { revision, stamp: before.stamp.max(lost.stamp) };
-        self.commit(CommitRecord { position, ..self.empty_record() })
+        self.commit(CommitRecord { position, ..self.applied.empty_record() })
     }
 
     /// Sets the timestamp of the last write, which may move it backward.
@@ -29,18 +27,18 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         stamp: Timestamp,
         meta: &[(&str, &[u8])],
     ) -> Result<(), EngineError> {
-        let position = Position { stamp, ..self.position() };
+        let position = Position { stamp, ..self.applied.position() };
         let meta = meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect();
-        self.commit(CommitRecord { position, meta, ..self.empty_record() })
+        self.commit(CommitRecord { position, meta, ..self.applied.empty_record() })
     }
 
     /// Deletes the access document if it exists, so that a store's tokens do not grant access to a
     /// store restored from its backup.
     pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
         let key = Key::of_access_document();
-        let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
+        let Some(header) = self.cached.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
 
-        let mut record = self.empty_record();
+        let mut record = self.applied.empty_record();
         record.position.revision = record.position.revision.next();
         record.keys.push(KeyChange {
             key,

@@ -10,10 +10,7 @@
 //!    (`plan.entry_cache`) is *borrowed*.
 //! 4. The block cache gets what the entries actually leave, up to its own share.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use kvstore_storage::{Budget, MemoryPlan};
@@ -62,7 +59,7 @@ fn share_until_stopped<T: StorageEngine>(
     let mut interval = Duration::ZERO;
     // `wait` sleeps for the interval, and returns `false` once the thread must stop.
     while stop.wait(interval) {
-        let entry_bytes = database.load().share_memory(plan, budget);
+        let entry_bytes = share_memory(&database.load(), plan, budget);
 
         let has_borrowed = entry_bytes > plan.entry_cache;
         let has_much_in_flight = budget.total_used() > plan.in_flight / 8;
@@ -77,26 +74,27 @@ impl Drop for MemorySharing {
     }
 }
 
-impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Resizes both caches, and returns the memory that the entries use afterward.
-    pub(super) fn share_memory(&self, plan: &MemoryPlan, budget: &Budget) -> u64 {
-        let in_flight_bytes = budget.total_used() + self.dirty_bytes.load(Ordering::Relaxed);
-        // Separate shares of the budget, such as that of subscriptions, do not count as in flight,
-        // so their memory is subtracted on its own.
-        let total_bytes =
-            plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
+/// Resizes both caches, and returns the memory that the entries use afterward.
+fn share_memory<T: StorageEngine>(
+    database: &DatabaseGeneration<T>,
+    plan: &MemoryPlan,
+    budget: &Budget,
+) -> u64 {
+    let in_flight_bytes = budget.total_used() + database.dirty.bytes();
+    // Separate shares of the budget, such as that of subscriptions, do not count as in flight,
+    // so their memory is subtracted on its own.
+    let total_bytes = plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
 
-        let engine_bytes_min = self.storage.required_memory().min(plan.block_cache);
-        self.cache.resize(total_bytes.saturating_sub(engine_bytes_min));
+    let engine_bytes_min = database.storage().required_memory().min(plan.block_cache);
+    database.cached.cache().resize(total_bytes.saturating_sub(engine_bytes_min));
 
-        // The block cache gets the memory that the entries leave. Cached blocks need more memory
-        // than RocksDB counts, so each borrowed byte costs the block cache two bytes: one as part
-        // of `entry_bytes` and one as `borrowed_bytes`. For example, if the total is 300 MiB and
-        // `plan.entry_cache` is 64 MiB, entries of 100 MiB leave 300 - 100 - 36 = 164 MiB.
-        let entry_bytes = self.cache.bytes();
-        let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
-        let left_bytes = total_bytes.saturating_sub(entry_bytes + borrowed_bytes);
-        self.storage.limit_memory(left_bytes.clamp(engine_bytes_min, plan.block_cache));
-        entry_bytes
-    }
+    // The block cache gets the memory that the entries leave. Cached blocks need more memory
+    // than RocksDB counts, so each borrowed byte costs the block cache two bytes: one as part
+    // of `entry_bytes` and one as `borrowed_bytes`. For example, if the total is 300 MiB and
+    // `plan.entry_cache` is 64 MiB, entries of 100 MiB leave 300 - 100 - 36 = 164 MiB.
+    let entry_bytes = database.cached.cache().bytes();
+    let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
+    let left_bytes = total_bytes.saturating_sub(entry_bytes + borrowed_bytes);
+    database.storage().limit_memory(left_bytes.clamp(engine_bytes_min, plan.block_cache));
+    entry_bytes
 }

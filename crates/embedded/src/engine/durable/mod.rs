@@ -1,29 +1,36 @@
 //! The production [`Engine`], which works with any [`StorageEngine`]. Each write is evaluated,
-//! logged and added to the entry cache. It is written back to the storage engine later.
+//! logged and added to the entry cache (`commit.rs`). It is written back to the storage engine
+//! later.
 //!
 //! The committer, which calls this engine, is responsible for ordering writes. This module must not
 //! depend on a specific storage engine.
 //!
-//! The *reserve* is disk space that the engine keeps for recovering from a full disk. The
-//! *shortfall* is the amount of retained log that must be deleted so that new writes fit.
+//! The engine passes each call to its current [`DatabaseGeneration`], which consists of these
+//! parts:
+//!
+//! | Part | State |
+//! |---|---|
+//! | `CachedStorage` | The storage engine and the entry cache |
+//! | `CommitLog` | The write-ahead log or the Raft log |
+//! | `DirtyData` | The changes that await write-back |
+//! | `AppliedLog` | The last applied record and the recently changed keys |
+//! | `IdempotencyEviction` | How far idempotency records are deleted |
+//! | `DiskUpkeep` | When to delete log files and to release the reserve |
 
 mod admission;
-mod apply;
+mod applied_log;
 mod archive;
 mod commit;
-pub(crate) mod database;
+mod database;
 mod delete_expired;
-mod disk_health;
-mod flush;
+mod disk_upkeep;
 mod idempotency;
 mod internal_writes;
-mod log_purge;
 mod memory_sharing;
 pub(crate) mod read_only;
-pub(crate) mod reads;
+mod reads;
 mod replica;
-pub(crate) mod restore;
-mod space_budget;
+mod restore;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -42,7 +49,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
     ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position, ReservedRead,
-    SpaceClass, TimeLimits,
+    TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -54,11 +61,14 @@ pub use self::startup::OpenLogParams;
 use self::{
     archive::EngineArchiveSource,
     database::{DatabaseGeneration, EngineContext},
-    log_purge::PurgeOutcome,
+    disk_upkeep::{PurgeOutcome, check_health},
     memory_sharing::MemorySharing,
-    reads::{owned_snapshot::SnapshotSource, snapshot::ViewScope},
+    reads::{
+        owned_snapshot::{SnapshotSource, owned_snapshot},
+        snapshot::{AppliedView, ViewScope},
+    },
     restore::restore,
-    write_back::thread::WriteBack,
+    write_back::thread::WriteBackThread,
 };
 use super::{
     ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, PartialPrefetch, ReclaimCounts, WriteProposal,
@@ -71,12 +81,15 @@ use crate::{
     },
     log::change_feed::ChangeFeed,
     read_tier::ReadTier,
-    tables::{EngineStats, StorageEngine, layout::ExpiredEntry, write_pressure::WritePressure},
+    tables::{
+        EngineStats, StorageEngine, layout::ExpiredEntry, start_flush,
+        write_pressure::WritePressure,
+    },
 };
 
 pub struct DurableEngine<T: StorageEngine> {
     // These must be dropped first, so that their threads exit before the directory is unlocked.
-    _write_back: WriteBack,
+    _write_back: WriteBackThread,
     _memory_sharing: MemorySharing,
     pub(crate) database: Arc<ArcSwap<DatabaseGeneration<T>>>,
     /// Held by every call that writes.
@@ -90,7 +103,7 @@ impl<T: StorageEngine> DurableEngine<T> {
     /// Acquires the write lock, and then waits while the storage engine applies backpressure.
     fn lock_writer(&self) -> MutexGuard<'_, ()> {
         let writer = self.write_lock.lock();
-        self.database.load().storage.wait_for_capacity();
+        self.database.load().storage().wait_for_capacity();
         writer
     }
 }
@@ -112,17 +125,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         group: &[WriteProposal],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
-        let _writer = self.lock_writer();
-        let database = self.database.load();
-
-        match database.commit_group(group, proposed_stamp) {
-            // Removing data must work on a full disk, so release the reserved space and try again.
-            Err(EngineError::NoSpace(_)) if has_removal(group) => {
-                database.free_disk_space();
-                database.commit_group(group, proposed_stamp)
-            }
-            result => result,
-        }
+        self.lock_and_commit(group, proposed_stamp)
     }
 
     fn reclaim(
@@ -173,7 +176,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<Option<Entry>, EngineError> {
-        self.database.load().get(key, projection, now, tier, &self.context.config.budget)
+        self.database.load().cached.get(key, projection, now, tier, &self.context.config.budget)
     }
 
     fn visit_cached(
@@ -182,15 +185,15 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
-        self.database.load().visit_cached(keys, now, visit)
+        self.database.load().cached.visit_cached(keys, now, visit)
     }
 
     fn uncached_keys(&self, keys: &[Key]) -> Vec<Key> {
-        self.database.load().uncached_keys(keys)
+        self.database.load().cached.uncached_keys(keys)
     }
 
     fn warm_cache(&self, keys: &[Key], projection: Projection) -> Result<(), EngineError> {
-        self.database.load().warm_cache(keys, projection)
+        self.database.load().cached.warm_cache(keys, projection)
     }
 
     fn start_prefetch(
@@ -198,7 +201,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         batch: &WriteBatch,
         tier: ReadTier,
     ) -> Result<PartialPrefetch, EngineError> {
-        self.database.load().start_prefetch(batch, tier, &self.context.config.budget)
+        let database = self.database.load();
+        database.cached.start_prefetch(&database.applied, batch, tier, &self.context.config.budget)
     }
 
     fn stored_headers(
@@ -206,7 +210,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         tier: ReadTier,
     ) -> Result<Vec<Option<Header>>, EngineError> {
-        self.database.load().stored_headers(keys, tier)
+        self.database.load().cached.stored_headers(keys, tier)
     }
 
     fn get_many(
@@ -223,7 +227,14 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         value_count: usize,
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().get_many(keys, value_count, now, &self.context.config.budget)
+        let database = self.database.load();
+        database.cached.get_many(
+            &database.applied,
+            keys,
+            value_count,
+            now,
+            &self.context.config.budget,
+        )
     }
 
     fn peek_many(
@@ -231,7 +242,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().peek_many(keys, now, &self.context.config.budget)
+        self.database.load().cached.peek_many(keys, now, &self.context.config.budget)
     }
 
     fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
@@ -240,7 +251,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             budget: self.context.config.budget.clone(),
             scan_time: self.time_limits().scan,
         };
-        owned_snapshot::owned_snapshot(source, now).map(Some)
+        owned_snapshot(source, now).map(Some)
     }
 
     fn time_limits(&self) -> &'static TimeLimits {
@@ -253,7 +264,14 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
+        let database = self.database.load();
+        database.cached.get_many_from_memory(
+            &database.applied,
+            keys,
+            now,
+            tier,
+            &self.context.config.budget,
+        )
     }
 
     fn read_range(
@@ -265,7 +283,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let budget = &self.context.config.budget;
         let scan_time = self.time_limits().scan;
         let database = self.database.load();
-        let view = database.view(ViewScope::Scan(scan), now, tier, budget, scan_time)?;
+        let view =
+            AppliedView::new(&database, ViewScope::Scan(scan), now, tier, budget, scan_time)?;
         view.read_range(scan)
     }
 
@@ -274,7 +293,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn position(&self) -> Position {
-        self.database.load().position()
+        self.database.load().applied.position()
     }
 
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> {
@@ -289,7 +308,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let database = self.database.load();
         // If the storage engine rejects writes, the compaction fails with the same error.
         let _ = database.flush();
-        database.storage.compact(reporter);
+        database.storage().compact(reporter);
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
@@ -309,7 +328,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn write_availability(&self) -> WriteAvailability {
-        let storage = &self.database.load().storage;
+        let database = self.database.load();
+        let storage = database.storage();
         if storage.corruption().is_some() {
             return WriteAvailability::Corrupt;
         }
@@ -321,7 +341,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn write_pressure(&self, bytes: u64) -> WritePressure {
-        self.database.load().write_pressure(bytes)
+        let database = self.database.load();
+        database.dirty.write_pressure(database.storage(), bytes)
     }
 
     fn last_write_shortage(&self) -> Option<DiskShortage> {
@@ -338,19 +359,22 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         // Delete old log files. After a failed write, try to free the full size of the reserve,
         // because the measured free space does not reflect quotas and may show no shortfall.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
-        let shortfall_bytes =
-            if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };
-        let purge = database.purge_log(shortfall_bytes);
+        let shortfall_bytes = if is_rejecting {
+            reserve::RUNNING_BYTES
+        } else {
+            database.disk.shortfall_bytes(database.storage())
+        };
+        let purge = database.disk.purge_log(database.storage(), shortfall_bytes);
 
-        if let Err(error) = database.check_health() {
-            return database.record_write_error(&error);
+        if let Err(error) = check_health(database.storage()) {
+            return database.disk.record_write_error(&error);
         }
-        database.resume_if_space_available();
+        database.disk.resume_if_space_available();
         drop(writer);
 
-        database.replenish_reserve();
+        database.disk.replenish_reserve();
         if purge == PurgeOutcome::NeedsFlush {
-            database.start_flush();
+            start_flush(database.storage());
         }
         Ok(())
     }
@@ -364,11 +388,11 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn corruption(&self) -> Option<String> {
-        self.database.load().storage.corruption().map(str::to_owned)
+        self.database.load().storage().corruption().map(str::to_owned)
     }
 
     fn damage(&self) -> Option<String> {
-        self.database.load().storage.damage()
+        self.database.load().storage().damage()
     }
 
     fn disk_usage(&self) -> Option<DiskUsage> {
@@ -376,8 +400,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         Some(DiskUsage {
             free_bytes: self.context.space.free_bytes(),
             used_bytes: self.used_bytes.load(Ordering::Relaxed),
-            data_bytes: database.storage.used_bytes(),
-            shortfall_bytes: database.shortfall_bytes(),
+            data_bytes: database.storage().used_bytes(),
+            shortfall_bytes: database.disk.shortfall_bytes(database.storage()),
         })
     }
 
@@ -387,27 +411,23 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     )]
     fn stats(&self) -> EngineStats {
         let database = self.database.load();
-        let mut stats = database.storage.stats();
+        let mut stats = database.storage().stats();
         let log = database.log.stats();
         let threshold =
-            threshold_bytes(self.context.space.floor_bytes(), database.storage.working_bytes());
+            threshold_bytes(self.context.space.floor_bytes(), database.storage().working_bytes());
 
         stats.extend([
             ("engine_wal_size_bytes", log.bytes() as f64),
             ("engine_wal_bytes_total", log.written_bytes() as f64),
             ("engine_wal_syncs_total", log.syncs() as f64),
             ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
-            ("entry_cache_bytes", database.cache.bytes() as f64),
-            ("idempotency_bytes", database.idempotency_bytes() as f64),
+            ("entry_cache_bytes", database.cached.cache().bytes() as f64),
+            ("idempotency_bytes", database.applied.idempotency_bytes() as f64),
             ("disk_free_bytes", self.context.space.free_bytes() as f64),
             ("disk_used_bytes", self.used_bytes.load(Ordering::Relaxed) as f64),
             ("disk_threshold_bytes", threshold as f64),
-            ("applied_revision", database.position().revision.0 as f64),
+            ("applied_revision", database.applied.position().revision.0 as f64),
         ]);
         stats
     }
-}
-
-fn has_removal(group: &[WriteProposal]) -> bool {
-    group.iter().any(|proposal| proposal.class == SpaceClass::Removal)
 }

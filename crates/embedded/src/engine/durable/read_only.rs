@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_storage::{EngineError, OpenError};
 use kvstore_types::Key;
 
-use super::{database::WAL_DIR, reads::read_stored::read_stored_value, startup::recover};
+use super::{database::WAL_DIR, reads::read_view::read_stored_value, startup::recover};
 use crate::{
     data_dir::open_errors::file_error,
     limits::CHECK_MEMORY_MB,

@@ -1,8 +1,7 @@
 //! Lets the engine act as a replica, which applies records from the Raft log and can install a
 //! snapshot from another node.
 //!
-//! The *tip* is the last applied record together with the store's counters after that record. Each
-//! installed snapshot starts a new *generation* of the database. To *adopt* a snapshot is to take
+//! Each installed snapshot starts a new [`DatabaseGeneration`]. To *adopt* a snapshot is to take
 //! its files into the data directory without using them yet.
 
 use std::{path::Path, sync::Arc};
@@ -12,9 +11,7 @@ use kvstore_storage::{EngineError, limits::RESERVE_FREE_BYTES_MIN};
 use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    DurableEngine, database::DatabaseGeneration, verify::verify, write_back::writer::WhenFull,
-};
+use super::{DurableEngine, database::DatabaseGeneration, verify::verify, write_back::WhenFull};
 use crate::{
     data_dir::format::{DataFeature, allow_feature},
     engine::replica::{Replica, SnapshotOrigin},
@@ -26,7 +23,7 @@ use crate::{
     tables::{
         StorageEngine,
         applied_tip::AppliedLogTip,
-        stored_meta::{stored_meta, stored_tip},
+        stored_meta::{last_flushed_record, stored_meta, stored_tip},
     },
 };
 
@@ -44,7 +41,7 @@ impl<T: StorageEngine> DurableEngine<T> {
 
         self.context
             .directory
-            .bootstrap_cluster(id, origin, database.tip().record)
+            .bootstrap_cluster(id, origin, database.applied.tip().record)
             .map_err(|error| EngineError::Write(error.to_string()))
     }
 
@@ -59,20 +56,20 @@ impl<T: StorageEngine> DurableEngine<T> {
 
 impl<T: StorageEngine> Replica for DurableEngine<T> {
     fn applied(&self) -> RecordId {
-        self.context.directory.to_raft_id(self.database.load().tip().record)
+        self.context.directory.to_raft_id(self.database.load().applied.tip().record)
     }
 
     fn noop_record(&self) -> CommitRecord {
-        self.database.load().empty_record()
+        self.database.load().applied.empty_record()
     }
 
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         let database = self.database.load();
-        database.storage.wait_for_capacity();
+        database.storage().wait_for_capacity();
 
         // The leader admits writes based on the free space that this node reports. Unflushed data
         // will use some of that space, so flush early when space is low.
-        if database.space.free_bytes() < EXACT_SPACE_CHECK_BYTES {
+        if database.disk.space().free_bytes() < EXACT_SPACE_CHECK_BYTES {
             database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         }
 
@@ -91,7 +88,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn persisted(&self) -> Result<RecordId, EngineError> {
-        self.database.load().last_flushed_record()
+        last_flushed_record(self.database.load().storage())
     }
 
     fn inspect_snapshot(
@@ -114,7 +111,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
 
         // A snapshot from this node shares its files with the database, which is then corrupt too.
         if let (Err(EngineError::Corrupt(error)), SnapshotOrigin::ThisNode) = (&verified, origin) {
-            self.database.load().storage.record_corruption(error);
+            self.database.load().storage().record_corruption(error);
         }
         verified
     }
@@ -128,7 +125,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn release_reserve(&self) {
-        self.database.load().free_disk_space();
+        let database = self.database.load();
+        database.disk.free_disk_space(database.storage());
     }
 
     fn retained_for_archive(&self) -> Option<RetainedLog> {
@@ -145,7 +143,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         let new_path = directory
             .adopt_snapshot(snapshot)
             .map_err(|error| EngineError::Write(error.to_string()))?;
-        let (tip, storage) = match self.open_snapshot(&new_path, &old.storage) {
+        let (tip, storage) = match self.open_snapshot(&new_path, old.storage()) {
             Ok(opened) => opened,
             Err(error) => {
                 directory.discard(&new_path);
@@ -154,12 +152,11 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         };
         directory.switch_to(&new_path).map_err(|error| EngineError::Write(error.to_string()))?;
 
-        // `inherited_revision` is the highest revision that an earlier generation may have had, so
-        // a read at a later revision is known to come from the new generation. It starts at the
-        // snapshot's revision, and must also cover every revision that the old database has served.
+        // The old database may have served revisions beyond the snapshot's, and reads at those
+        // revisions must not be attributed to the new generation.
         let mut new =
             DatabaseGeneration::new(storage, new_path, tip, Arc::clone(&old.log), context);
-        new.inherited_revision = new.inherited_revision.max(old.position().revision);
+        new.applied.inherit_revision(old.applied.position().revision);
         self.database.store(Arc::new(new));
         old.remove_when_dropped();
         Ok(())

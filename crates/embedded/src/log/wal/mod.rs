@@ -8,14 +8,18 @@
 //!
 //! # Format
 //!
-//! The log is a directory of segments (`segment.rs`), each containing a sequence of records. A
-//! record consists of a record header (`record.rs`), the entry headers, the values, and zero
-//! padding to a multiple of 8 bytes. Numbers are little-endian, and checksums use CRC-32C
+//! The log is a directory of files called *segments* (`segment.rs`), each containing a sequence of
+//! records. A record consists of a record header (`record.rs`), the entry headers, the values, and
+//! zero padding to a multiple of 8 bytes. Numbers are little-endian, and checksums use CRC-32C
 //! (Castagnoli). The *entry headers* are the encoded commit record without its values (see
 //! `../commit_record/codec.rs`).
 //!
-//! - Each record identifies its predecessor by number and by incarnation, a random ID that changes
-//!   whenever the log is opened. This detects a missing file or a file from another store.
+//! - A record's ID consists of its number and its *incarnation*, which identifies one run of the
+//!   log's writer. It is random and changes whenever the log is opened, whereas a cluster uses the
+//!   Raft term. A crash or a restore can cause a number to be used twice, and the incarnation tells
+//!   such records apart.
+//! - Each record identifies its predecessor by its ID, which detects a missing file or a file from
+//!   another store.
 //! - If a corrupt record is followed by other records, startup fails and reports the file and
 //!   offset (`recovery.rs`).
 //! - The high-water mark (`mark.rs`) records the last acknowledged write, which detects a log that
@@ -38,7 +42,6 @@ mod prepared_segment;
 mod reader;
 mod record;
 mod record_sequence;
-mod record_writer;
 mod recovery;
 mod segment;
 mod segment_scan;
@@ -48,7 +51,9 @@ mod tail;
 mod tests;
 
 use std::{
+    fs::File,
     io,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::Instant,
@@ -63,7 +68,6 @@ use self::{
     preallocator::Preallocator,
     prepared_segment::PreparedSegment,
     record::{ALIGNMENT, RecordHeader},
-    record_writer::RecordWriter,
     segment::{FIRST_RECORD, SegmentName},
 };
 pub use self::{
@@ -81,6 +85,12 @@ use crate::{
 };
 
 const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
+
+/// Larger parts of a record are written directly instead of being copied into the buffer.
+const COPIED_BYTES_MAX: usize = 64 << 10;
+
+/// The buffer shrinks back to this size after each record.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// An error from appending a record.
 #[derive(Debug, thiserror::Error)]
@@ -336,6 +346,69 @@ impl WriteAheadLog {
     fn update_size_stats(&self) {
         self.stats
             .record_size(self.closed.bytes() + self.current.offset, self.closed.retained_since());
+    }
+}
+
+/// Writes the bytes of one log record to a file. Small parts are collected in a buffer to save
+/// system calls, and large parts are written directly.
+struct RecordWriter<'a> {
+    file: &'a File,
+    /// The file offset of the first buffered byte.
+    offset: u64,
+    buffer: &'a mut Vec<u8>,
+}
+
+impl<'a> RecordWriter<'a> {
+    /// Starts a record at `offset`. The caller reuses `buffer` for each record.
+    fn new(file: &'a File, offset: u64, buffer: &'a mut Vec<u8>) -> Self {
+        buffer.clear();
+        Self { file, offset, buffer }
+    }
+
+    /// Writes the record header, whose checksum starts from `checksum_seed`, and then the entry
+    /// headers, the values and the zero padding.
+    fn write<'v>(
+        mut self,
+        header: &RecordHeader,
+        checksum_seed: u32,
+        entry_headers: &[u8],
+        values: impl Iterator<Item = &'v Bytes>,
+    ) -> io::Result<()> {
+        let end = self.offset + header.record_bytes();
+        self.buffer.extend_from_slice(&header.encode(checksum_seed));
+        self.add_part(entry_headers)?;
+        for value in values {
+            self.add_part(value)?;
+        }
+
+        let unpadded_end = self.offset + self.buffer.len() as u64;
+        self.buffer.extend((unpadded_end..end).map(|_| 0));
+        self.file.write_all_at(self.buffer, self.offset)?;
+
+        self.buffer.shrink_to(BUFFER_BYTES_MAX);
+        Ok(())
+    }
+
+    fn add_part(&mut self, part: &[u8]) -> io::Result<()> {
+        if part.len() > COPIED_BYTES_MAX {
+            self.write_buffer()?;
+            self.file.write_all_at(part, self.offset)?;
+            self.offset += part.len() as u64;
+            return Ok(());
+        }
+
+        self.buffer.extend_from_slice(part);
+        if self.buffer.len() > BUFFER_BYTES_MAX {
+            self.write_buffer()?;
+        }
+        Ok(())
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        self.file.write_all_at(self.buffer, self.offset)?;
+        self.offset += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
     }
 }
 

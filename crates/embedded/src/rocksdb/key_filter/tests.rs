@@ -50,7 +50,7 @@ fn keys_written_before_during_and_after_a_scan_keep_their_versions() {
     let dir = tempfile::TempDir::new().unwrap();
     let engine = RocksEngine::open(&EmbeddedConfig::new(dir.path())).unwrap();
     let database = engine.database.load_full();
-    let storage = &database.storage;
+    let storage = database.storage();
     // The scan needs several steps.
     let mut count = 3_000;
     write(&engine, 0..count, Some(3_000));
@@ -88,7 +88,8 @@ fn snapshot_keeps_keys_that_a_new_filter_lacks() {
     write(&engine, 0..2, Some(8));
     let snapshot = engine.snapshot(NOW).unwrap().unwrap();
     write(&engine, 0..2, None);
-    let storage = &engine.database.load().storage;
+    let database = engine.database.load();
+    let storage = database.storage();
     storage.key_filter.rebuild(&storage.db, 1_024, &StopSignal::default()).expect("intact");
     assert!(storage.key_filter.excludes(key(0).as_bytes()));
     for keys in [&[key(0)][..], &[key(0), key(1)]] {
@@ -104,7 +105,7 @@ fn misses_build_the_filter_after_a_restart_unless_a_file_is_corrupt() {
         let engine = RocksEngine::open(&config).unwrap();
         write(&engine, 0..2_000, Some(3_000));
         engine.flush().unwrap();
-        let db = Arc::clone(&engine.database.load().storage.db);
+        let db = Arc::clone(&engine.database.load().storage().db);
         let largest = db.live_files().unwrap().into_iter().max_by_key(|file| file.size).unwrap();
         let path = format!("{}{}", db.path().display(), largest.name);
         drop((db, engine));
@@ -113,7 +114,8 @@ fn misses_build_the_filter_after_a_restart_unless_a_file_is_corrupt() {
         std::fs::write(&path, bytes).unwrap();
 
         let engine = RocksEngine::open(&config).unwrap();
-        let filter = &engine.database.load().storage.key_filter;
+        let database = engine.database.load();
+        let filter = &database.storage().key_filter;
         assert_eq!(filter.bytes(), 0);
         filter.misses.store(KEY_FILTER_MISSES_MIN - 1, Ordering::Relaxed);
         let missing = Key::new("missing").unwrap();

@@ -91,7 +91,8 @@ impl<E: Engine> EngineReader<E> {
         }
 
         match self.engine.get_many_from_memory(keys, now, tier) {
-            // This includes all values that are in memory, so it can fail for ones that are not needed.
+            // This includes all values that are in memory, so it can fail for ones that are not
+            // needed.
             Err(_) if value_count < keys.len() => Err(EngineError::WouldBlock),
             result => result,
         }

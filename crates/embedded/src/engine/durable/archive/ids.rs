@@ -1,9 +1,8 @@
 //! Converts the ID that a log record has locally to its ID in an archive.
 //!
-//! A record ID consists of a record number and an *incarnation*, which identifies one run of the
-//! log writer. An archive needs incarnations to be unique across all stores that it contains. A
-//! standalone node's incarnations are random. A cluster's incarnations are Raft terms, which other
-//! clusters use too, so they are combined with the number that identifies the cluster.
+//! An archive needs [incarnations](crate::log::wal) to be unique across all stores that it
+//! contains. A standalone node's incarnations are random. A cluster's incarnations are Raft terms,
+//! which other clusters use too, so they are combined with the number that identifies the cluster.
 
 use kvstore_types::FeedCursor;
 

@@ -1,11 +1,5 @@
-//! Exposes the engine's log and checkpoints to the archiver. All record IDs that the archiver sees
-//! are archive IDs (`archive_ids.rs`), which have the same numbers as the local IDs.
-//!
-//! A store's *lineage* describes the earlier stores from which its data descends:
-//!
-//! - `origins` has the names of those stores in an archive.
-//! - `continued` is the last record that a restore took from an archive.
-//! - `abandoned` is the last record of the history that a point-in-time restore discarded.
+//! Exposes the engine's log, checkpoints and [`Lineage`] to the archiver. All record IDs that the
+//! archiver sees are archive IDs (`ids.rs`), which have the same numbers as the local IDs.
 
 mod ids;
 mod reader;

@@ -1,8 +1,7 @@
 //! Reads consecutive log records for the archiver, through the change feed.
 //!
-//! The archiver identifies records by their archive IDs (`archive_ids.rs`). An ID consists of a
-//! record number and an *incarnation*, which identifies one run of the log writer. The error
-//! `Purged` means that the next record is gone or belongs to another history.
+//! The archiver identifies records by their archive IDs (`ids.rs`). The error `Purged` means that
+//! the next record is gone or belongs to another history.
 
 use bytes::Bytes;
 use kvstore_storage::{EngineError, LogRecord, Position};

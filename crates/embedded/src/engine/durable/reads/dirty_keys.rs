@@ -1,5 +1,4 @@
-//! The *dirty* keys of a range scan, whose latest changes have not been written back to the storage
-//! engine yet. `page.rs` merges them with the stored records.
+//! The dirty keys that a range scan covers. `page.rs` merges them with the stored records.
 
 use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use kvstore_storage::{Budget, EngineError, ReservedRead};
 use kvstore_types::{Entry, Key, Page, RangeQuery, Timestamp};
 
-use super::snapshot::ViewScope;
+use super::snapshot::{AppliedView, ViewScope};
 use crate::{
     engine::{EngineSnapshot, durable::database::DatabaseGeneration},
     read_tier::ReadTier,
@@ -39,7 +39,8 @@ trait SnapshotOwner: Send + Sync {
 
 impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        let view = self.database.view(
+        let view = AppliedView::new(
+            &self.database,
             ViewScope::AnyRead,
             now,
             ReadTier::Disk,

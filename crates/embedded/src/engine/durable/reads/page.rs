@@ -1,6 +1,5 @@
-//! Reads one page of a range, by merging a storage snapshot with the *dirty* keys, whose latest
-//! changes have not been written back to the storage engine yet. `page_builder.rs` collects the
-//! entries and decides when the page is full.
+//! Reads one page of a range, by merging a storage snapshot with the dirty keys. `page_builder.rs`
+//! collects the entries and decides when the page is full.
 //!
 //! A page takes at most two storage scans (*spans*). The first one stops after
 //! `SCAN_CACHED_RECORDS_MAX` keys, and the second one continues without filling the block cache.

@@ -1,6 +1,5 @@
 //! Collects the entries of one page of a range scan, and decides when the page is full. `page.rs`
-//! passes in each key in scan order. A key is either *stored* in the storage engine, or *dirty* if
-//! its latest change is still only in memory.
+//! passes in each key in scan order, either with its stored record or with its dirty state.
 //!
 //! A key is *examined* once the scan has passed it, even if the key has expired or the filter
 //! excludes it. Only deleted keys do not count. A page ends at its limit of entries, examined keys,

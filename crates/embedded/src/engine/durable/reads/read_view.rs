@@ -9,6 +9,7 @@ use kvstore_types::{Entry, Key, Timestamp};
 
 use crate::{
     limits::LOOKUP_KEYS_MAX,
+    read_tier::ReadTier,
     tables::{ReadMode, StorageEngine, Table, entry_record::EntryRecord, layout::value_key},
     util::mapped,
 };
@@ -108,4 +109,25 @@ pub(super) fn for_each_record<T: StorageEngine>(
 
 fn corrupt_record_error(key: &Key, error: &kvstore_types::DecodeError) -> EngineError {
     EngineError::Corrupt(format!("the record of key {key}: {error}"))
+}
+
+/// The time at which to evaluate expiry if expired entries must be found too.
+pub(super) const BEFORE_ANY_EXPIRY: Timestamp = Timestamp::ZERO;
+
+/// Returns how the storage engine may serve a read of this tier. `Cached` may block on the disk,
+/// and adds what it reads to the block cache.
+pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
+    if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
+}
+
+/// Reads a value directly from the storage engine, whether or not it has expired.
+pub(crate) fn read_stored_value<T: StorageEngine>(
+    storage: &T,
+    key: &Key,
+) -> Result<Option<Bytes>, EngineError> {
+    let view = ReadView { storage, snapshot: storage.snapshot(), mode: ReadMode::Uncached };
+    let stored = view.stored(key)?;
+    decode_live_record(key, stored.as_deref(), BEFORE_ANY_EXPIRY)?
+        .map(|record| view.value(key, &record))
+        .transpose()
 }

@@ -1,7 +1,6 @@
 //! Reads from a consistent view of all applied writes. A view combines a storage snapshot with the
-//! *dirty* keys that it needs, whose changes have not been written back to the storage engine yet.
-//! A small read therefore neither waits for the write-back of other keys nor makes the committer do
-//! it.
+//! dirty keys that it needs. A small read therefore neither waits for the write-back of other keys
+//! nor makes the committer do it.
 //!
 //! The view copies those keys from the queue of dirty changes into a sorted *overlay*, which takes
 //! precedence over the snapshot.
@@ -10,22 +9,20 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, EngineError, ReservedRead};
 use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
-use parking_lot::MutexGuard;
 
 use super::{
-    cached_storage::read_mode,
     dirty_keys::{DirtyKeyOverlay, covers},
     page::read_page,
     page_builder::PageBuilder,
     partial_read::PartialRead,
-    read_view::ReadView,
+    read_view::{ReadView, read_mode},
 };
 use crate::{
     engine::{
         EngineSnapshot,
         durable::{
             database::DatabaseGeneration,
-            write_back::{dirty_queue::DirtyQueue, signal::Urgency},
+            write_back::{DirtyData, LockedQueue, dirty_queue::DirtyQueue},
         },
     },
     limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
@@ -38,7 +35,7 @@ use crate::{
 const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// A storage snapshot with the changes that have not been written back yet.
-pub(super) struct AppliedView<'a, T: StorageEngine> {
+pub(crate) struct AppliedView<'a, T: StorageEngine> {
     view: ReadView<'a, T>,
     dirty: DirtyKeyOverlay,
     /// The time at which to evaluate expiry. It is never earlier than the last write, because the
@@ -57,27 +54,27 @@ pub(crate) enum ViewScope<'a> {
     AnyRead,
 }
 
-impl<T: StorageEngine> DatabaseGeneration<T> {
+impl<'a, T: StorageEngine> AppliedView<'a, T> {
     /// Returns a view of all applied writes for the reads in `scope`.
-    pub(crate) fn view<'a>(
-        &'a self,
+    pub(crate) fn new(
+        database: &'a DatabaseGeneration<T>,
         scope: ViewScope<'_>,
         now: Timestamp,
         tier: ReadTier,
         budget: &'a Budget,
         scan_time: Duration,
-    ) -> Result<AppliedView<'a, T>, EngineError> {
-        let mut queue = self.lock_dirty_queue(tier)?;
+    ) -> Result<Self, EngineError> {
+        let mut queue = lock_dirty_queue(&database.dirty, tier)?;
         let change_count = queue.change_count();
 
         if should_write_back(&queue, scope) {
             // If the storage engine rejects writes, the overlay has to hold all of these keys.
-            MutexGuard::unlocked(&mut queue, || self.try_write_back());
+            queue.unlocked(|| database.try_write_back());
         }
 
         // While the lock is held, no record is applied and none leaves the queue.
-        let snapshot = self.storage.snapshot();
-        let position = self.position();
+        let snapshot = database.storage().snapshot();
+        let position = database.applied.position();
         let changes: Vec<_> = needed_changes(&queue, scope)
             .map(|change| (change.key.clone(), Arc::clone(&change.state)))
             .collect();
@@ -85,14 +82,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         // Start a write-back, so that later scans have fewer changes to search.
         if change_count >= SCAN_WRITE_BACK_CHANGES_MIN {
-            self.signal.notify(Urgency::Immediate);
+            database.dirty.request_write_back();
         }
 
         // The changes are in log order, so the latest change of each key wins.
         let mut dirty = DirtyKeyOverlay::new();
         dirty.extend(changes);
-        Ok(AppliedView {
-            view: ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) },
+        Ok(Self {
+            view: ReadView { storage: database.storage(), snapshot, mode: read_mode(tier) },
             dirty,
             now: now.max(position.stamp),
             applied: position.revision,
@@ -100,20 +97,20 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             scan_time,
         })
     }
+}
 
-    /// Locks the queue of dirty changes. Only a `Disk` read may wait for the lock or search a long
-    /// queue, so the other tiers fail with `WouldBlock` in those cases.
-    fn lock_dirty_queue(&self, tier: ReadTier) -> Result<MutexGuard<'_, DirtyQueue>, EngineError> {
-        if tier == ReadTier::Disk {
-            return Ok(self.dirty.lock());
-        }
-
-        let queue = self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?;
-        if queue.change_count() > SCAN_DIRTY_CHANGES_MAX {
-            return Err(EngineError::WouldBlock);
-        }
-        Ok(queue)
+/// Locks the queue of dirty changes. Only a `Disk` read may wait for the lock or search a long
+/// queue, so the other tiers fail with `WouldBlock` in those cases.
+fn lock_dirty_queue(dirty: &DirtyData, tier: ReadTier) -> Result<LockedQueue<'_>, EngineError> {
+    if tier == ReadTier::Disk {
+        return Ok(dirty.lock());
     }
+
+    let queue = dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?;
+    if queue.change_count() > SCAN_DIRTY_CHANGES_MAX {
+        return Err(EngineError::WouldBlock);
+    }
+    Ok(queue)
 }
 
 /// Returns whether to write back the dirty changes instead of sorting them into an overlay.

@@ -1,10 +1,7 @@
 //! Opens a [`DurableEngine`]. This locks the data directory, opens the database in it, and starts
 //! the background threads.
 //!
-//! A `DatabaseGeneration` is an open storage engine together with its log and entry cache. The
-//! *reserve* is preallocated disk space, which is released if startup needs it on a full disk. Of
-//! the threads, `WriteBack` moves logged data from memory into the storage engine, and
-//! `MemorySharing` divides memory between the entry cache and the storage engine.
+//! If the disk is full, startup releases the [`reserve`] and tries once more.
 
 pub(crate) mod recover;
 mod standalone;
@@ -20,7 +17,7 @@ use super::{
     DurableEngine,
     database::{DatabaseGeneration, EngineContext},
     memory_sharing::MemorySharing,
-    write_back::thread::WriteBack,
+    write_back::thread::WriteBackThread,
 };
 use crate::{
     config::EmbeddedConfig,
@@ -90,7 +87,7 @@ impl<T: StorageEngine> DurableEngine<T> {
         let used_bytes = used_bytes_at(data_dir).into();
 
         let database = Arc::new(ArcSwap::from_pointee(database));
-        let write_back = WriteBack::start(&database, &context.signal)
+        let write_back = WriteBackThread::start(&database, &context.signal)
             .map_err(|error| unusable(data_dir, &error))?;
         let memory_sharing =
             MemorySharing::start(&database, config).map_err(|error| unusable(data_dir, &error))?;

@@ -1,9 +1,8 @@
 //! Crash recovery. Replays the log into the storage engine, and fails startup if acknowledged
 //! writes are missing.
 //!
-//! A *position* is a revision and a timestamp. The *tip* is the last log record that the storage
-//! engine contains, together with the position after that record. Replay starts after the tip.
-//! Replayed changes are *dirty* data in memory until *write-back* copies them to the engine.
+//! Replay starts after the [`AppliedLogTip`] that the storage engine has saved. Replayed records
+//! are applied in memory like new ones, and are written back before startup continues.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,7 +12,7 @@ use crate::{
     data_dir::open_errors::{file_error, startup_error},
     engine::durable::{
         database::{DatabaseGeneration, EngineContext, WAL_DIR},
-        write_back::{dirty_queue::FillLevel, writer::WhenFull},
+        write_back::{WhenFull, dirty_queue::FillLevel},
     },
     log::{
         CommitLog,
@@ -40,7 +39,7 @@ pub(super) struct RecoveredDatabase<T> {
 /// Replays the log into the storage engine. The result must reach the high-water mark, which is a
 /// separate record of the last acknowledged write, unless the operator has accepted data loss. The
 /// log is not truncated or appended to until that check has passed.
-pub(crate) fn recover<T: StorageEngine>(
+pub(super) fn recover<T: StorageEngine>(
     storage: T,
     context: &EngineContext,
     high_water_mark: Option<&StoredHighWaterMark>,
@@ -135,9 +134,8 @@ fn replay<T: StorageEngine>(
 ) -> Result<(), EngineError> {
     database.apply_logged(record.id, &CommitRecord::decode(&record.entry_headers, record.values)?);
 
-    let fill_level = database.dirty.lock().fill_level(database.dirty_bytes_max);
-    if fill_level != FillLevel::BelowLimit {
-        database.storage.wait_for_capacity();
+    if database.dirty.fill_level() != FillLevel::BelowLimit {
+        database.storage().wait_for_capacity();
         database.write_back(WhenFull::Fail)?;
     }
     Ok(())

@@ -39,7 +39,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
         recover(storage, context, high_water_mark.as_ref())?;
 
     // A corrupt store is read-only, so skip the remaining steps, which modify the data directory.
-    if database.storage.corruption().is_some() {
+    if database.storage().corruption().is_some() {
         return Ok(database);
     }
 
@@ -50,7 +50,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
     allow_feature(root, directory.owner(), DataFeature::FieldTtls)
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
 
-    let applied = database.applied_position();
+    let applied = database.applied.position_with_record();
     let losses = PossibleLosses {
         lost_until: high_water_mark.and_then(|mark| report_lost_writes(&mark, applied)),
         accepts_loss,
@@ -72,7 +72,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
     }
 
     // A failure to write the high-water mark does not prevent serving the data.
-    match HighWaterMark::create(root, directory.identity(), &path, database.applied_position()) {
+    let acknowledged = database.applied.position_with_record();
+    match HighWaterMark::create(root, directory.identity(), &path, acknowledged) {
         Ok(mark) => log.set_high_water_mark(mark),
         Err(error) => mark::log_write_failure(&error),
     }
@@ -128,9 +129,8 @@ fn report_lost_writes(
 /// Returns whether the data was restored and its revision has not advanced since. Skipping
 /// revisions advances it, so a later startup does not skip again.
 ///
-/// The directory's *lineage* describes the stores from which the data descends, and its *revision
-/// floor* is the highest revision that those stores may have issued. The restore of an empty store
-/// without a revision floor does not count, because it has no known revisions to avoid.
+/// The restore of an empty store whose [`Lineage`](crate::data_dir::lineage::Lineage) has no
+/// `revision_floor` does not count, because it has no known revisions to avoid.
 fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
     let Some(restored_revision) = directory.restored_at() else { return false };
 

@@ -10,7 +10,10 @@ use super::{
     queued_groups::{START, TestRng, open, test_key},
     *,
 };
-use crate::{engine::reference_model::MemoryEngine, limits::SCAN_DIRTY_CHANGES_MAX};
+use crate::{
+    engine::reference_model::MemoryEngine, limits::SCAN_DIRTY_CHANGES_MAX,
+    log::applied_state::AppliedState as _,
+};
 
 #[test]
 fn scans_and_multi_key_reads_include_dirty_data() {
@@ -29,7 +32,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     write(20);
     engine.flush().expect("the flush should succeed");
     let database = engine.database.load_full();
-    let write_back_guard = database.write_back_lock.lock();
+    let write_back_guard = database.dirty.block_write_back();
     while database.dirty.lock().change_count() <= SCAN_DIRTY_CHANGES_MAX {
         write(20);
     }
@@ -86,7 +89,7 @@ fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<WritePropo
         outcomes => panic!("{outcomes:?}"),
     };
     let replayed = std::thread::scope(|scope| {
-        let _write_back_guard = database.write_back_lock.lock();
+        let _write_back_guard = database.dirty.block_write_back();
         scope.spawn(move || reply.send(proposals.into_iter().map(apply).collect()));
         receiver.recv_timeout(Duration::from_secs(30))
     });
@@ -98,7 +101,7 @@ fn large_dirty_value_does_not_hold_request_budget() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let (engine, budget) = (open(dir.path()), Budget::new(1 << 20));
     let database = engine.database.load_full();
-    let _write_back_guard = database.write_back_lock.lock();
+    let _write_back_guard = database.dirty.block_write_back();
     for size in [100 << 10, 300 << 10] {
         let bytes =
             budget.reserve(2 * size as u64).expect("enough budget").attach(vec![7; size].into());
@@ -122,7 +125,7 @@ fn bulk_writes_are_held_back_before_the_committer_waits() {
         while engine.write_pressure(size) == WritePressure::None {
             apply_with_blocked_write_back(&engine, vec![put(vec![0; size as usize].into(), None)]);
             // Write-back takes the first set, and does not finish it.
-            database.dirty.lock().next_to_write();
+            database.dirty.put_next_set_in_flight();
             count += 1;
         }
         assert!(count > 0 && engine.write_pressure(size) == WritePressure::Full);
@@ -157,7 +160,12 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
         (engine.database.load_full(), START.plus_seconds(IDEMPOTENCY_KEPT_SECONDS + 1));
     for search in 0..2 {
         assert_eq!(
-            database.expired_idempotency_records(later).expect("readable").0.len(),
+            database
+                .idempotency_eviction
+                .select(database.storage(), database.applied.idempotency_bytes(), later)
+                .expect("readable")
+                .0
+                .len(),
             3,
             "search {search}, without a commit"
         );
@@ -168,7 +176,7 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
     );
     assert_eq!(
         (
-            database.idempotency_bytes(),
+            database.applied.idempotency_bytes(),
             database
                 .idempotency_record(&IdempotencyKey::new("first").expect("a key"))
                 .expect("readable")
@@ -176,7 +184,7 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
         (0, None)
     );
     assert_eq!(
-        database.idempotency_deleted_until.load(std::sync::atomic::Ordering::Relaxed),
+        database.idempotency_eviction.deleted_until(),
         START.as_micros() + 2,
         "the next search should start after the deleted records"
     );

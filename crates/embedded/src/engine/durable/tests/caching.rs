@@ -9,7 +9,7 @@ use super::{
     queued_groups::{START, open, test_key},
     *,
 };
-use crate::limits::LOG_BYTES_MAX;
+use crate::{limits::LOG_BYTES_MAX, tables::stored_meta::last_flushed_record};
 
 pub(super) fn put_all(engine: &RocksEngine, keys: &[Key], value: Vec<u8>) {
     let mutation = Mutation::Put { value: value.into(), ttl: None };
@@ -33,7 +33,7 @@ fn reads_of_several_keys_do_not_cause_write_back() {
         let keys = test_keys(0..count);
         put_all(&engine, &keys, vec![0; length]);
         engine.flush().expect("a flush");
-        let written_back = database.written_back.load(Ordering::Acquire);
+        let written_back = database.dirty.written_back();
         for round in 1..3 {
             put_all(&engine, &keys[..keys.len() / 2], vec![round; length]);
             let found = engine.get_many(&keys, START).expect("entries").value;
@@ -42,7 +42,7 @@ fn reads_of_several_keys_do_not_cause_write_back() {
                 assert!(entry.and_then(|entry| entry.value) == Some(vec![byte; length].into()));
             }
         }
-        assert_eq!(database.written_back.load(Ordering::Acquire), written_back, "{count} keys");
+        assert_eq!(database.dirty.written_back(), written_back, "{count} keys");
     }
 }
 
@@ -174,7 +174,7 @@ fn entries_borrow_unused_memory_and_return_it_to_requests() {
     engine.flush().expect("a flush");
 
     let database = engine.database.load();
-    let cached_mib = || database.cache.bytes() / MIB;
+    let cached_mib = || database.cached.cache().bytes() / MIB;
     let wait_until = |what, condition: &dyn Fn() -> bool| {
         kvstore_testkit::wait_until(what, Duration::from_secs(60), || Ok(condition()))
             .expect("in time");
@@ -201,12 +201,12 @@ fn updates_of_few_keys_are_flushed_within_the_replay_limit() {
     let database = engine.database.load();
     let keys = test_keys(0..50);
     for limits in 1..=2 {
-        let start = database.tip().record.number;
+        let start = database.applied.tip().record.number;
         while database.log.stats().written_bytes() < limits * LOG_BYTES_MAX {
             put_all(&engine, &keys, vec![1; 4_000]);
         }
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
-        while database.last_flushed_record().expect("a record").number <= start {
+        while last_flushed_record(database.storage()).expect("a record").number <= start {
             assert!(std::time::Instant::now() < deadline, "no flush after record {start}");
             std::thread::sleep(Duration::from_millis(10));
         }

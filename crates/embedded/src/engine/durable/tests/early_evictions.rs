@@ -21,9 +21,9 @@ fn sweep(excess_records: u64, age_seconds: u64) -> (usize, String) {
 
     // Pretend that other records fill the rest of the limit.
     let database = engine.database.load_full();
-    let record_bytes = database.idempotency_bytes() / 3;
+    let record_bytes = database.applied.idempotency_bytes() / 3;
     let filled = CommitRecord {
-        position: database.position(),
+        position: database.applied.position(),
         idempotency_bytes: IDEMPOTENCY_BYTES_MAX + excess_records * record_bytes,
         ..CommitRecord::default()
     };

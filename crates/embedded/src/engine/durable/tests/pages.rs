@@ -99,7 +99,7 @@ fn small_listing_makes_neither_itself_nor_the_committer_write_back_other_keys() 
         let engine = open(dir.path());
         engine.context.signal.stop();
         let database = engine.database.load();
-        let written_back = database.written_back.load(Ordering::Acquire);
+        let written_back = database.dirty.written_back();
         let scan = RangeQuery { limit: 10, ..RangeQuery::of(KeyRange::prefix("0")) };
         for count in 1..=2 {
             put_all(&engine, &test_keys(0..bulk_keys), vec![1; 100]);
@@ -107,6 +107,6 @@ fn small_listing_makes_neither_itself_nor_the_committer_write_back_other_keys() 
             let page = engine.read_range(&scan, START, ReadTier::Disk).expect("a page").value;
             assert_eq!(page.entries.len(), count);
         }
-        assert_eq!(database.written_back.load(Ordering::Acquire), written_back, "{bulk_keys} keys");
+        assert_eq!(database.dirty.written_back(), written_back, "{bulk_keys} keys");
     }
 }

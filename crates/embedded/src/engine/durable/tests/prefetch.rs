@@ -83,7 +83,8 @@ fn range_delete_uses_its_listed_headers_only_while_they_are_current() {
         assert_eq!(applied.items[0].kind == Kind::Deleted, existed, "{interference:?}");
         engine.flush().expect("a flush");
         assert_eq!(list().entries, []);
-        let storage = &engine.database.load().storage;
+        let database = engine.database.load();
+        let storage = database.storage();
         let any = |_: &[u8], _: &[u8]| Ok(std::ops::ControlFlow::Break(()));
         let value = storage.scan(
             crate::Table::Values,

@@ -1,5 +1,4 @@
-//! The queue of *dirty* changes, which are logged but not yet written to the storage engine. It
-//! holds at most two write sets:
+//! The queue of dirty changes. It holds at most two write sets:
 //!
 //! 1. Each applied record is added to the set `next`.
 //! 2. `next_to_write` turns `next` into the set *in flight*, which no longer changes, and starts an
@@ -32,7 +31,7 @@ pub(crate) enum FillLevel {
 pub(crate) struct DirtyQueue {
     /// The set that is being written, or whose write failed.
     in_flight: Option<Arc<WriteSet>>,
-    pub(crate) next: WriteSet,
+    pub(super) next: WriteSet,
 }
 
 impl DirtyQueue {

@@ -1,19 +1,18 @@
-//! The thread that runs *write-back* (`writer.rs`), which moves logged data from memory into the
-//! storage engine. Dropping `WriteBack` stops the thread.
+//! The thread that runs write-back. Dropping `WriteBackThread` stops it.
 
 use std::{sync::Arc, thread::JoinHandle};
 
 use arc_swap::ArcSwap;
 
-use super::{signal::WriteBackSignal, writer::WhenFull};
+use super::{WhenFull, signal::WriteBackSignal};
 use crate::{engine::durable::database::DatabaseGeneration, tables::StorageEngine};
 
-pub(crate) struct WriteBack {
+pub(crate) struct WriteBackThread {
     signal: Arc<WriteBackSignal>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl WriteBack {
+impl WriteBackThread {
     pub(crate) fn start<T: StorageEngine>(
         database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
         signal: &Arc<WriteBackSignal>,
@@ -28,7 +27,7 @@ impl WriteBack {
     }
 }
 
-impl Drop for WriteBack {
+impl Drop for WriteBackThread {
     fn drop(&mut self) {
         self.signal.stop();
 

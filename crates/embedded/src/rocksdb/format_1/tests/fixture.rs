@@ -17,6 +17,7 @@ use crate::{
     config::EmbeddedConfig,
     engine::Engine as _,
     limits::RESTORED_REVISIONS_SKIPPED,
+    log::applied_state::AppliedState as _,
     read_tier::ReadTier,
     rocksdb::{
         RocksEngine, check_embedded,
