@@ -1,18 +1,19 @@
 //! Limits of the embedded store.
 //!
-//! The comments use these terms:
+//! An *async worker* is a Tokio thread, which must not block. An `INLINE_` limit bounds the work
+//! that runs directly on that thread, and is unrelated to values that are stored inline.
 //!
-//! - An *async worker* is a Tokio thread, which must not block. An `INLINE_` limit bounds the work
-//!   that runs directly on that thread, and is unrelated to values that are stored inline.
-//! - The *committer* is the thread that logs and applies writes, one *commit group* at a time.
-//! - A logged change is *dirty* until *write-back* moves it to the storage engine in a *write set*.
-//!   A *flush* then makes the change durable in the storage engine.
-//! - The *entry cache* holds decoded entries, and the *block cache* holds blocks of RocksDB's
-//!   files.
-//! - A *blob file* holds large values. Deleted data is *garbage* until a compaction drops it, and a
-//!   *relocation* copies the live values out of old blob files so that those files can be deleted.
-//! - The *threshold* is the free disk space below which the store rejects new data.
-//! - The *key filter* is a Bloom filter over all keys, which saves the lookups of missing keys.
+//! The other terms are defined where they are implemented:
+//!
+//! | Terms | File |
+//! |---|---|
+//! | Committer, commit group | `commit/committer.rs` |
+//! | Dirty data, write-back | `engine/durable/write_back/mod.rs` |
+//! | Entry cache | `entry_cache/mod.rs` |
+//! | Threshold | `disk/free_space.rs` |
+//! | Blob file, garbage | `rocksdb/mod.rs` |
+//! | Sweep, relocation | `rocksdb/reclaim/mod.rs` |
+//! | Key filter | `rocksdb/key_filter/mod.rs` |
 
 /// The maximum number of records that one page reads through the block cache. A longer page is
 /// usually part of a full scan, so its remaining records bypass the cache. Such a page is never

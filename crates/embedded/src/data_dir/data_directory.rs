@@ -201,9 +201,9 @@ impl DataDirectory {
         self.bootstrap_record == Some(record)
     }
 
-    /// Returns the ID that `record` has in the Raft log. An ID consists of a sequence number and an
-    /// *incarnation*, which is random on a standalone node and is the Raft term in a cluster. The
-    /// bootstrap record was written before the cluster existed, so it gets `BOOTSTRAP_TERM`.
+    /// Returns the ID that `record` has in the Raft log. The [incarnation](crate::log::wal) of such
+    /// an ID is a Raft term. The bootstrap record was written before the cluster existed, so it
+    /// gets `BOOTSTRAP_TERM`.
     pub(crate) fn to_raft_id(&self, record: RecordId) -> RecordId {
         if self.is_bootstrap_record(record) {
             RecordId { incarnation: BOOTSTRAP_TERM, ..record }

@@ -1,6 +1,5 @@
 //! The optional lines of the `IDENTITY` file, which record where a store's data came from. A log
-//! record is written as its number and its *incarnation*, which is the random ID of the run that
-//! wrote it:
+//! record is written as its number and its [incarnation](crate::log::wal):
 //!
 //! ```text
 //! restored from <store> at revision <n>   the source of a restored backup

@@ -2,10 +2,10 @@
 //! threshold before it is queued. `durable/admission.rs` makes the exact check.
 //!
 //! - The *floor* is the configured minimum of free space.
-//! - The *working space* is the temporary space that compactions need.
 //! - The *threshold* is the free space below which new data is rejected. It equals the floor unless
-//!   the working space is large. With a floor of 1,000 MiB, a working space of up to 500 MiB gives
-//!   a threshold of 1,000 MiB, and a working space of 800 MiB gives 1,300 MiB.
+//!   the temporary space that compactions need (`rocksdb/working_space.rs`) is large. With a floor
+//!   of 1,000 MiB, a working space of up to 500 MiB gives a threshold of 1,000 MiB, and a working
+//!   space of 800 MiB gives 1,300 MiB.
 //! - The *shortfall* is the amount of old log to delete in order to stay above the threshold.
 
 use std::{

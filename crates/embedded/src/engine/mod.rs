@@ -5,13 +5,13 @@
 //! `reference_model/`. To add a storage engine, implement [`StorageEngine`](crate::StorageEngine)
 //! instead of this trait.
 //!
-//! The *committer* is the thread that writes. A write reaches it in these steps:
+//! A write reaches the engine in these steps:
 //!
 //! 1. The request calls `prefetch`, which reads the stored headers of the batch's keys.
 //! 2. The batch and those headers are queued as a `WriteProposal`.
-//! 3. The committer passes several proposals to `apply` as one *group*.
+//! 3. The [committer](crate::commit::committer) passes several proposals to `apply` as one group.
 //!
-//! A *stamp* is the timestamp of a write, and a *position* is a revision with its stamp. A
+//! A *stamp* is the timestamp of a write, and a [`Position`] combines it with the revision. A
 //! `proposed_stamp` is the caller's current time. The engine assigns a later stamp if that is
 //! needed to keep the stamps in order.
 

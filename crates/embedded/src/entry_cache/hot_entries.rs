@@ -4,8 +4,7 @@
 //! shared with their readers, so they have a separate cache with a fixed share of the memory. It
 //! admits a value at its second read.
 //!
-//! *Dirty* entries are writes that are logged but not yet in the storage engine. They are stored
-//! elsewhere (`DirtyIndex`), so this module only leaves memory for them.
+//! Dirty entries are stored elsewhere (`DirtyIndex`), so this module only leaves memory for them.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Decides whether a key that is written, and is not cached yet, may evict other cached entries.
 //!
-//! A *bulk write*, as in an import, adds most of its keys only to free space, so an import evicts
-//! almost nothing. An entry's *version* counts its writes, which reveals a busy key even if that
-//! key has been evicted in between.
+//! A record with many keys (`WriteKind::Bulk`), as in an import, adds most of them only to free
+//! space, so an import evicts almost nothing. An entry's *version* counts its writes, which reveals
+//! a busy key even if that key has been evicted in between.
 
 use std::hash::BuildHasher;
 

@@ -1,11 +1,8 @@
 //! Loads and saves the state of the store clock for `store_clock/mod.rs`.
 //!
-//! The state is saved together with the *stamp*, which is the timestamp of the store's last write.
-//! Before the clock moves back (a *rewind*), this module deletes the entries that were both written
-//! and expired under the wrong clock. An expired lock, for example, would otherwise reappear.
-//!
-//! The *discipline* tracks whether the system clock is trusted. After a forward jump, that clock is
-//! on *probation* (`clock_discipline/mod.rs`).
+//! The state is saved together with the timestamp of the store's last write. Before the clock moves
+//! back (a *rewind*), this module deletes the entries that were both written and expired under the
+//! wrong clock. An expired lock, for example, would otherwise reappear.
 
 use kvstore_storage::EngineError;
 use kvstore_types::{Projection, Timestamp};

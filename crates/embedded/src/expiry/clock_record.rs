@@ -1,9 +1,8 @@
 //! The state of the store clock that is saved with the data, so that the next startup can tell
 //! whether the system clock was wrong.
 //!
-//! The *store clock* timestamps writes and decides expiry. After a large forward jump, the system
-//! clock is on *probation* for an hour, during which the store clock may still move back
-//! (`clock_discipline/mod.rs`).
+//! The state must survive a restart, because the store clock may still move back during probation
+//! (`clock_discipline/probation.rs`).
 
 use kvstore_types::{DecodeError, Timestamp};
 

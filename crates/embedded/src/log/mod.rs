@@ -1,10 +1,10 @@
 //! The [`CommitLog`] trait makes the result of each commit group durable and defines the order in
 //! which records are applied.
 //!
-//! 1. `commit/` evaluates a group against an `AppliedState` and produces a `CommitRecord`.
+//! 1. The engine evaluates a group against an `AppliedState` and produces a `CommitRecord`.
 //! 2. The commit log makes the record durable and applies it to the `AppliedState`, which
 //!    `engine/durable/` implements.
-//! 3. The change feed (`change_feed.rs`) publishes the record to watchers.
+//! 3. The change feed (`change_feed/mod.rs`) publishes the record to watchers.
 //!
 //! On a standalone node, the commit log is the write-ahead log (`local.rs`).
 

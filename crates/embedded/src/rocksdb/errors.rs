@@ -1,4 +1,4 @@
-//! Classifies RocksDB's errors, and converts them into the store's error types. `corruption.rs`
+//! Classifies RocksDB's errors, and converts them into the store's error types. `corruption/mod.rs`
 //! handles failures of background work.
 
 use kvstore_storage::{EngineError, OpenError};

@@ -1,10 +1,7 @@
 //! Lists the files of a column family, and estimates from them how much space a compaction needs
 //! and how much it would free.
 //!
-//! RocksDB keeps its rows in SST files (*tables*), which are arranged in levels. Flushes add files
-//! to level 0, and compactions merge them into deeper levels, which have higher numbers. A delete
-//! writes a *tombstone*, and the deleted row keeps its space until a compaction merges the two.
-//! Large values are stored in *blob files*, to which the rows refer.
+//! The names in this file call an SST file a *table*, as RocksDB does.
 
 use std::collections::HashSet;
 

@@ -1,10 +1,9 @@
 //! The threads that measure a database's working space, reclaim its deleted data and build its key
 //! filter. They are separate because a manual compaction or a scan can take minutes.
 //!
-//! - `working-space` measures the free disk space that compactions need (the *working space*), and
-//!   updates the write throttle and the block cache's needs.
-//! - `reclaimer` runs requested compactions and periodic *rounds*. A round compacts away deleted
-//!   rows, and may *relocate* live values out of old blob files so that those files can be deleted.
+//! - `working-space` measures the [working space](super::working_space), and updates the write
+//!   throttle and the block cache's needs.
+//! - `reclaimer` runs requested compactions and periodic [rounds](super::reclaim).
 //! - `key-filter` rebuilds the Bloom filter over all keys when that is worth a scan.
 //!
 //! All three threads use the `Compactor`, because it holds the database and the stop signal.

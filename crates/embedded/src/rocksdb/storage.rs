@@ -5,8 +5,6 @@
 //!
 //! - *Corruption* makes the store read-only, for example after a compaction has read corrupt data.
 //! - *Damage* does not stop writes, because compactions are kept away from the corrupt data.
-//!
-//! The *key filter* is a Bloom filter over all keys, which saves lookups of missing keys.
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 

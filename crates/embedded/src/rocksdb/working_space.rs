@@ -8,14 +8,9 @@
 //! 2. The store rejects new data that would use the working space (`disk/free_space.rs`).
 //! 3. Compactions that do not fit are paused, for example if another program has filled the disk.
 //!
-//! RocksDB keeps rows in *SST files* and large values in *blob files*. New SST files enter *level
-//! 0*, from which compactions merge them into the *base level*. A *tombstone* is a row that marks a
-//! key as deleted. A *relocation* is a compaction that copies the live values out of old blob
-//! files, so that those files can be deleted (`relocation.rs`).
-//!
 //! RocksDB's `SstFileManager` can also limit compactions by free space. However, it ignores
-//! relocations, and it assumes that the output is as large as the input, so deleting data would
-//! never end its pause.
+//! [relocations](super::reclaim), and it assumes that the output is as large as the input, so
+//! deleting data would never end its pause.
 
 use std::{
     path::PathBuf,

@@ -9,9 +9,8 @@
 //! | `idempotency` | `q`, timestamp, idempotency key | size of the record and this queue entry |
 //! | `meta` | name | applied position, clock state or cluster state |
 //!
-//! A value of up to 4 KiB is *inline*, which means that it is part of its entry record. A larger
-//! value is *out of line*, in the `values` table. The *applied position* is the revision and
-//! timestamp that the stored data has reached (see `applied_tip.rs`).
+//! `entry_record.rs` says which values are inline, and `applied_tip.rs` describes the applied
+//! position.
 //!
 //! Numbers in keys are big-endian, so they sort in numeric order. Keys never contain a zero byte,
 //! so `key, 0` is never a prefix of another key.

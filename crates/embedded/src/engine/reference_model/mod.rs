@@ -1,8 +1,7 @@
 //! The reference model of [`Engine`], against which other engines are tested. It is deliberately
 //! simple: it keeps maps under one lock, has no files, and ignores prefetched headers.
 //!
-//! The engine's *position* is the revision and the *stamp* (timestamp) that its writes have
-//! reached. A write proposes a stamp, which `next_stamp` raises if necessary to be later than the
+//! A write proposes a [stamp](super), which `next_stamp` raises if necessary to be later than the
 //! previous stamp.
 
 mod contents;

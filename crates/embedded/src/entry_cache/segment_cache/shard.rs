@@ -1,8 +1,5 @@
-//! The index and the eviction policy of one shard. To free space, the shard *cleans* its oldest
-//! segment: the surviving records move to the newest segment, and the others are evicted.
-//!
-//! A record survives while it has *chances* left. Each use adds chances, and each cleaning that
-//! evicts takes one away (*aging*).
+//! The index and the eviction policy of one shard. The [module above](super) describes how a shard
+//! cleans a segment, and `index_slot.rs` which records survive that.
 //!
 //! A replaced or removed record stays in its segment as *garbage*. A cleaning that only collects
 //! garbage keeps all other records and does not age them.

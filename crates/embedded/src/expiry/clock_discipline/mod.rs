@@ -1,10 +1,10 @@
-//! Controls how the *store clock*, which timestamps writes and decides expiry, follows the system
-//! clock, which can be wrong. The store clock is based on the monotonic `CLOCK_BOOTTIME`, and
-//! `check` compares the two clocks once per second:
+//! The *discipline* controls how the [store clock](super::store_clock) follows the system clock,
+//! which can be wrong. The store clock is based on the monotonic `CLOCK_BOOTTIME`, and `check`
+//! compares the two clocks once per second:
 //!
 //! - If the store clock is behind by at most 15 minutes, it catches up immediately.
 //! - If it is further behind, it follows once that *jump* has been steady for 30 seconds. The
-//!   system clock is then on *probation* for an hour, as after a long downtime (`probation.rs`).
+//!   system clock is then on [probation], as after a long downtime.
 //! - If it is ahead, it runs at half speed, so a TTL lasts at most twice as long as requested.
 //! - If the system clock is set back during probation, the jump was wrong. This is the only case in
 //!   which the store clock moves backward.

@@ -1,10 +1,11 @@
-//! The hour after a large forward jump of the system clock, during which the jump may still turn
-//! out to be wrong. Entries that expired only because of the jump are hidden, but not deleted yet.
+//! *Probation* is the hour after a large forward jump of the system clock, during which the jump
+//! may still turn out to be wrong. Entries that expired only because of the jump are hidden, but
+//! not deleted yet. The *confirmed* time is the latest time that is known to have really passed.
 //!
-//! For example, the system clock jumps from 10:00 to 15:00, while the *confirmed* time keeps
-//! counting from 10:00. An earlier entry that expires at 12:00 is now hidden. If the system clock
-//! is corrected to 10:20, the entry is visible again. Otherwise, probation ends at about 16:00 and
-//! the entry is deleted.
+//! For example, the system clock jumps from 10:00 to 15:00, while the confirmed time keeps counting
+//! from 10:00. An earlier entry that expires at 12:00 is now hidden. If the system clock is
+//! corrected to 10:20, the entry is visible again. Otherwise, probation ends at about 16:00 and the
+//! entry is deleted.
 
 use kvstore_storage::SkippedTime;
 use kvstore_types::{Revision, Timestamp};

@@ -8,8 +8,7 @@
 //! - It is far ahead of the confirmed time. The store clock follows, on probation.
 //! - It is near the confirmed time. The store clock follows without probation.
 //!
-//! During *probation*, a jump of the system clock may still turn out to be wrong. The *confirmed*
-//! time is the latest time that is known to have really passed.
+//! `probation.rs` defines probation and the confirmed time.
 
 use kvstore_storage::{Clock, Position, SkippedTime};
 use kvstore_types::Timestamp;

@@ -7,13 +7,13 @@
 //! pending write.
 //!
 //! Three times are involved. The *system clock* is the wall time, which can jump. The *underlying
-//! clock* is monotonic, and the *discipline* (`clock_discipline/mod.rs`) steers it toward the system
+//! clock* is monotonic, and the [discipline](super::clock_discipline) steers it toward the system
 //! clock. The *store clock* is the latest time seen so far, either on the underlying clock or as
 //! the timestamp of a write.
 //!
 //! A large correction is a *step*. `Follow` adopts a forward jump of the system clock and starts a
-//! *probation*, during which the jump may still turn out to be wrong. `Trust` ends the probation,
-//! and `Rewind` moves the store clock back.
+//! probation (`clock_discipline/probation.rs`). `Trust` ends the probation, and `Rewind` moves the
+//! store clock back.
 
 use std::sync::Arc;
 

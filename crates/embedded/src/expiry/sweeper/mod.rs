@@ -7,9 +7,8 @@
 //! that is more. This lets the sweeper keep up with any write rate. Between passes it sleeps for as
 //! long as the last one took, so that client writes get at least half of the committer's time.
 //!
-//! After a large forward jump, the system clock is on *probation* (`clock_discipline/mod.rs`).
-//! Entries that expired only because of the jump are kept during that time, in case the clock is
-//! set back.
+//! During probation (`clock_discipline/probation.rs`), entries that expired only because of a
+//! forward jump of the system clock are kept, in case that clock is set back.
 
 use std::{
     sync::{Arc, Weak},

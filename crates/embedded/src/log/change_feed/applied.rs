@@ -1,9 +1,5 @@
 //! An applied log record in the form that watchers read. A record that is cached in memory also has
 //! a key index, which all watchers share.
-//!
-//! A record's ID consists of a sequence number and an *incarnation*, which is a random number
-//! chosen each time the log is opened. A crash or a restore can cause a sequence number to be used
-//! twice, and the incarnation tells such records apart.
 
 use std::sync::OnceLock;
 

@@ -7,8 +7,8 @@
 //! - `store` identifies the store that issued the cursor.
 //! - `record` is the last record that was read completely.
 //! - `changes` counts the changes that were read from the next record.
-//! - `run` is the *incarnation* (the ID of one run of the log's writer) of the last record that was
-//!   read even partially. It tells apart records with the same number in different histories.
+//! - `run` is the [incarnation](super::wal) of the last record that was read even partially. It
+//!   tells apart records with the same number in different histories.
 
 mod applied;
 pub(crate) mod history;

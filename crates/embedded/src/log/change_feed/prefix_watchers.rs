@@ -1,8 +1,6 @@
 //! The watchers that wait for changes under one key prefix.
 //!
-//! A watcher is *asleep* until a log record matches. It is then *woken*, but may have to wait for
-//! its time slot before it reads. Each further matching record is noted in the meantime, so that
-//! the watcher's read can skip all others.
+//! `waiters.rs` describes the steps of such a wait.
 
 use std::{
     collections::{BTreeMap, VecDeque},

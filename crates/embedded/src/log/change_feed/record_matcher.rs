@@ -142,8 +142,8 @@ fn match_headers(
 }
 
 /// Returns whether a record directly follows a cursor. Record numbers can be reused, for example
-/// after a restore, so this also compares the *incarnation*, which identifies one run of the log
-/// writer. The cursor's `run` is the incarnation of the last record that was read, even partially.
+/// after a restore, so this also compares the incarnation. The cursor's `run` is the incarnation of
+/// the last record that was read, even partially.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_incarnation: u64) -> bool {
     let is_inside_record = from.changes > 0;
     let incarnation = if is_inside_record { id.incarnation } else { predecessor_incarnation };

@@ -1,4 +1,4 @@
-//! The log file (*segment*) to which records are being appended, and its disk space.
+//! The segment to which records are being appended, and its disk space.
 //!
 //! Syncing a record is faster if the record overwrites zeros that are already on disk. The segment
 //! therefore has records up to `offset`, and prepared space from there up to `zeros_until`.

@@ -1,5 +1,5 @@
-//! A background thread that creates and zero-fills the next log file (*segment*) while the current
-//! one is in use, which makes later syncs faster. It also deletes obsolete segments.
+//! A background thread that creates and zero-fills the next segment while the current one is in
+//! use, which makes later syncs faster. It also deletes obsolete segments.
 //!
 //! The log's writer calls `request` well before it needs the next segment, and `take` once it does.
 //! At most one segment is being prepared or ready at a time.

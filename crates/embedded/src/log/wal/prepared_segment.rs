@@ -1,4 +1,4 @@
-//! Creates a log file (*segment*) and fills it with zeros ahead of its records.
+//! Creates a segment and fills it with zeros ahead of its records.
 //!
 //! When a file grows or one of its blocks is written for the first time, the file system updates
 //! its journal, and a sync must wait for that update too. Overwriting zeros that are already on

@@ -1,5 +1,5 @@
 //! The header of a log record, which identifies the record and its predecessor and holds the length
-//! and checksum of each of its two parts. An *incarnation* is one run of the log writer.
+//! and checksum of each of its two parts.
 //!
 //! | bytes | field |
 //! |---|---|

@@ -1,8 +1,6 @@
 //! Checks during recovery that each log record directly follows the previous one.
 //!
-//! A record's ID is its number and its *incarnation*, the random ID of the run that wrote it. The
-//! *state* is the data in the storage engine, which needs only the records that it does not
-//! contain.
+//! The state (see `recovery.rs`) needs only the records that it does not contain.
 
 use bytes::Bytes;
 

@@ -1,7 +1,6 @@
-//! Log recovery. Startup calls `read`, which scans the log files (*segments*) without modifying
-//! them. It then decides from `corruption` whether it may continue, and calls `truncate` and
-//! `replay`. The *state* is the data in the storage engine, which contains the records up to
-//! `applied`.
+//! Log recovery. Startup calls `read`, which scans the segments without modifying them. It then
+//! decides from `corruption` whether it may continue, and calls `truncate` and `replay`. The
+//! *state* is the data in the storage engine, which contains the records up to `applied`.
 //!
 //! Each record is durable before the next one is appended. So if an unreadable record is followed
 //! by a readable one, the unreadable record was once complete, and acknowledged writes have been

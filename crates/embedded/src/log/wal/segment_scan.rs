@@ -1,5 +1,4 @@
-//! Reads the records of one log file (*segment*) during recovery, and examines what follows the
-//! last valid one.
+//! Reads the records of one segment during recovery, and examines what follows the last valid one.
 //!
 //! Records that the storage engine already contains (the *applied* ones) are not replayed, so
 //! corruption among them is skipped. For example, if record 10 is applied and the log ends at 13:

@@ -1,5 +1,5 @@
-//! Searches the bytes after the last readable record of a log file (*segment*). The result tells
-//! recovery whether these bytes are unused space, a torn write, or corruption before valid records.
+//! Searches the bytes after the last readable record of a segment. The result tells recovery
+//! whether these bytes are unused space, a torn write, or corruption before valid records.
 
 use std::{
     fs::File,

@@ -1,6 +1,6 @@
 //! Slows down writes while RocksDB's compaction is behind. Bulk writes are delayed first, before
-//! they reach the committer, which is the thread that applies all writes. If that is not enough,
-//! the committer itself sleeps. Only that second stage applies to a cluster follower.
+//! they reach the committer. If that is not enough, the committer itself sleeps. Only that second
+//! stage applies to a cluster follower.
 //!
 //! RocksDB's own throttling is disabled in `options/mod.rs`, because it has no time limit and also
 //! delays flushes.

@@ -18,7 +18,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// exceeding the budget briefly is better than blocking all writes.
 const PAUSES_MAX: u32 = 1_000;
 
-/// Returns whether `bytes` more would exceed the write buffers' budget before the current flush ends.
+/// Returns whether `bytes` more would exceed the write buffers' budget before the current flush
+/// ends.
 pub(crate) fn awaits_flush(buffers: &WriteBufferManager, db: &DB, bytes: u64) -> bool {
     let exceeds_budget = buffers.get_usage() as u64 + bytes > buffers.get_buffer_size() as u64;
     exceeds_budget && is_running(db, "rocksdb.num-running-flushes")

@@ -1,9 +1,9 @@
-//! Tracks corrupt data that does not stop writes, and keeps compactions away from it. RocksDB rejects
-//! all writes once a compaction has read corrupt data (`corruption.rs`).
+//! Tracks corrupt data that does not stop writes, and keeps compactions away from it. RocksDB
+//! rejects all writes once a compaction has read corrupt data (see the [parent module](super)).
 //!
-//! - A value in a blob file is read only by a *relocation*, the compaction that copies live values
-//!   to new blob files (`relocation.rs`). A relocation checks its files first, and is suspended
-//!   until each corrupt value has been deleted or overwritten.
+//! - A value in a blob file is read only by a [relocation](crate::rocksdb::reclaim). A relocation
+//!   checks its files first, and is suspended until each corrupt value has been deleted or
+//!   overwritten.
 //! - An SST file is read by every compaction of its keys, and cannot be repaired. The compactions of
 //!   its column family are therefore paused. The file `DAMAGED` keeps them paused after a restart.
 

@@ -1,11 +1,10 @@
 //! Converts a database from data format 1 to format 2 by rewriting the records that differ:
 //!
-//! - A record of the *expiry index*, which lists the entries that have a TTL, gains the placement
-//!   of the entry's value.
+//! - A record of the expiry index gains the placement of the entry's value.
 //! - An entry of the *idempotency queue*, which lists the idempotency records by timestamp, gains
 //!   the size of its record.
-//! - The *tip*, which is the last applied log record with the store's counters, gains the total of
-//!   those sizes. The tip is stored under `POSITION_KEY`, and is written last.
+//! - The [tip](crate::tables::applied_tip::AppliedLogTip) gains the total of those sizes. The tip
+//!   is stored under `POSITION_KEY`, and is written last.
 
 use kvstore_storage::EngineError;
 use kvstore_types::{IdempotencyRecord, Key};

@@ -1,5 +1,5 @@
-//! Copies the parts of a format 1 database's RocksDB log that will not be replayed to a
-//! *quarantine* directory, before RocksDB deletes the log. An operator can inspect them there.
+//! Copies the parts of a format 1 database's RocksDB log that will not be replayed to the
+//! quarantine directory, before RocksDB deletes the log. An operator can inspect them there.
 
 use std::{
     fs::File,

@@ -1,4 +1,5 @@
-//! One Bloom filter over all keys, which shows with a single memory access that a key is new.
+//! The *key filter* is one Bloom filter over all keys, which shows with a single memory access that
+//! a key is new.
 //!
 //! Every write looks up its key. RocksDB has a filter for each file, so during a bulk load it
 //! searches dozens of filters for each new key. RocksDB's filters still handle the keys that pass

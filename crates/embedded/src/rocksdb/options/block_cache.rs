@@ -1,9 +1,9 @@
-//! RocksDB's block cache, which shrinks when the key filter or the entry cache needs its memory.
+//! RocksDB's block cache, which shrinks when the [key filter](crate::rocksdb::key_filter) or the
+//! entry cache needs its memory.
 //!
-//! The *key filter* is one Bloom filter over all keys, and the *entry cache* keeps whole entries in
-//! memory. RocksDB's write buffers are charged to the block cache too. Up to its limit, the block
-//! cache always has space for the indexes and filters of the SST files, because a lookup would
-//! otherwise load several blocks instead of one.
+//! RocksDB's write buffers are charged to the block cache too. Up to its limit, the block cache
+//! always has space for the indexes and filters of the SST files, because a lookup would otherwise
+//! load several blocks instead of one.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 

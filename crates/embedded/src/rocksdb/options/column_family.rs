@@ -137,7 +137,9 @@ fn configure_compression(options: &mut Options, name: &str) {
 
     // The upper levels hold a tenth of the data, but are rewritten most often. They use a faster
     // setting of LZ4, which finds fewer matches.
-    let (window_bits, strategy, dictionary_bytes) = (-14, 0, 0);
+    let window_bits = -14;
+    let strategy = 0;
+    let dictionary_bytes = 0;
     options.set_compression_options(window_bits, LZ4_FAST_LEVEL, strategy, dictionary_bytes);
     let is_enabled = true;
     options.set_bottommost_compression_options(

@@ -1,6 +1,6 @@
 //! RocksDB's settings, and the resources that all database generations share: the block cache, the
-//! write buffer manager and the statistics. A *generation* is one opened database. A cluster node
-//! opens a new generation when it installs a snapshot, while readers may still use the old one.
+//! write buffer manager and the statistics. A cluster node opens a new generation when it installs
+//! a snapshot, while readers may still use the old one.
 //!
 //! Compaction runs at a slightly lower priority than requests, and writes in small chunks because a
 //! log sync has to wait for the current chunk. It writes through the page cache, because updates and
@@ -35,8 +35,8 @@ const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 /// because a lower limit leaves compaction behind while a core is idle. Each further thread adds a
 /// quarter.
 const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 320 << 20;
-/// How much compaction raises its nice value. It then gets half the CPU time of a busy thread, whereas
-/// at RocksDB's low priority it would get almost none.
+/// How much compaction raises its nice value. It then gets half the CPU time of a busy thread,
+/// whereas at RocksDB's low priority it would get almost none.
 const COMPACTION_NICENESS: i32 = 3;
 
 /// Makes the memtable start each insert search at the previous key with the same first byte. This
@@ -60,7 +60,7 @@ impl SharedResources {
     pub(crate) fn new(plan: MemoryPlan, files: SstFileOptions) -> Result<Self, rocksdb::Error> {
         let env = start_compaction_threads(files.sizes().concurrent)?;
         let block_cache = BlockCache::new(plan.block_cache);
-        // Disable the manager's own write stalls (see `backpressure.rs`).
+        // Disable the manager's own write stalls (see `backpressure/mod.rs`).
         let allow_stall = false;
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             usize::try_from(plan.write_buffers).unwrap_or(usize::MAX),

@@ -1,8 +1,8 @@
 //! Runs the manual compactions that reclaim disk space, and checks before each one that it is safe
 //! and fits on the disk. `sweep.rs` and `relocation.rs` decide which key ranges to compact.
 //!
-//! Rows are stored in SST files, and large values in *blob files*. *Room* is the free disk space
-//! that is left for copying blobs after the next compaction's SST files and a safety margin.
+//! *Room* is the free disk space that is left for copying blobs after the next compaction's SST
+//! files and a safety margin.
 
 use std::{
     fs,
@@ -88,7 +88,7 @@ impl Compactor {
     }
 
     /// Moves a key range to the last level. The range includes both bounds.
-    pub(crate) fn compact(
+    pub(super) fn compact(
         &self,
         family: &str,
         first: &[u8],
@@ -132,8 +132,8 @@ impl Compactor {
         flush_and_wait(&self.db).map_err(|error| CompactionError::Failed(error.to_string()))
     }
 
-    /// Deletes the *reserve*, which is space that was preallocated for a full disk, if less than
-    /// `free_bytes` is free. Compactions get that space, because only they can free more.
+    /// Releases the [`reserve`] if less than `free_bytes` is free. Compactions get that space,
+    /// because only they can free more.
     pub(super) fn release_reserve_below(&self, free_bytes: u64) {
         if self.space.free_bytes() < free_bytes {
             // If this fails, the compaction reports a lack of space.

@@ -1,12 +1,12 @@
-//! Returns the space of deleted data to the file system, either in a periodic *round* or completely
-//! on request.
+//! Returns the space of deleted data to the file system, either completely on request or in a
+//! *round*, which is one of the periodic searches for garbage.
 //!
 //! RocksDB compacts in response to new writes, and it does not know how many bytes those writes make
 //! obsolete. This module therefore starts two kinds of manual compaction:
 //!
 //! - A *sweep* (`sweep.rs`) drops a column family's deleted and overwritten rows from its SST files.
-//! - A *relocation* (`relocation.rs`) copies the live values out of the oldest *blob files*, which
-//!   hold large values, so that those files can be deleted.
+//! - A *relocation* (`relocation.rs`) copies the live values out of the oldest blob files, so that
+//!   those files can be deleted.
 //!
 //! Both work in steps that fit on the disk, and only if they may free enough for what they copy.
 
@@ -37,7 +37,7 @@ impl Compactor {
     /// Takes one step of each sweep that is due, and runs at most one relocation, so that neither
     /// kind of work can delay the other for long. It first forgets the corrupt values and files
     /// (`damage`) that no longer exist.
-    pub(super) fn run_round(
+    fn run_round(
         &self,
         sweeps: &mut SweepSchedule,
         urgency: Urgency,
@@ -73,7 +73,8 @@ impl Compactor {
         Ok(RoundOutcome::Relocated)
     }
 
-    /// Reclaims the space of all data that was deleted before this call, and verifies the blob files.
+    /// Reclaims the space of all data that was deleted before this call, and verifies the blob
+    /// files.
     pub(super) fn run_fully(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
         self.damage.forget_removed(&self.db);
 

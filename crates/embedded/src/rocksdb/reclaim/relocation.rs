@@ -1,9 +1,8 @@
-//! A *relocation* copies the live values out of the oldest *blob files*, which hold large values,
-//! so that RocksDB can delete those files. `reclaim.rs` selects the files.
+//! Relocates the live values of the blob files that the [parent module](super) has selected.
 //!
-//! It uses RocksDB's blob garbage collection, which moves a value when a compaction rewrites the
-//! SST file (*table*) that refers to it. That feature is off at all other times, because it copies
-//! values even if nothing was deleted or there is too little free space.
+//! A relocation uses RocksDB's blob garbage collection, which moves a value when a compaction
+//! rewrites the SST file that refers to it. That feature is off at all other times, because it
+//! copies values even if nothing was deleted or there is too little free space.
 
 use std::sync::atomic::Ordering;
 

@@ -1,6 +1,5 @@
-//! Decides when the `reclaimer` thread (`maintenance.rs`) searches for deleted data to compact
-//! away. One such search is a *round*. Rounds are more frequent and more aggressive while space is
-//! low.
+//! Decides when the `reclaimer` thread (`maintenance.rs`) runs a round. Rounds are more frequent
+//! and more aggressive while space is low.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

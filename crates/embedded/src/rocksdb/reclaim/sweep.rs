@@ -1,4 +1,4 @@
-//! A *sweep* frees the space of the deleted and overwritten rows in one column family.
+//! Sweeps one column family.
 //!
 //! A write or a deletion only adds a row to RocksDB's upper levels, where it hides the older row. A
 //! sweep compacts such rows into the last level, which drops the hidden rows from the SST files. It
@@ -125,7 +125,8 @@ impl Sweep {
         let files = FileSet::read(&compactor.db, self.family);
         for file in files.last_level() {
             if file.num_deletions > 0 && span.overlaps(file) {
-                let (first, last) = (first_key(file), last_key(file));
+                let first = first_key(file);
+                let last = last_key(file);
                 compactor.compact(self.family, first, last, LastLevel::Rewrite)?;
             }
         }

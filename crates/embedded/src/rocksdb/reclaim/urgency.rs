@@ -1,11 +1,8 @@
 //! Decides whether the disk space that a compaction would free is worth the data that it must copy.
 //!
-//! Large values are stored in *blob files*. A *relocation* copies the live values out of the oldest
-//! blob files, so that those files and the deleted values (*garbage*) in them can be removed.
-//!
-//! For example, a busy store must free a third of what it copies. Its blob files have 60, 30 and
-//! 60 MiB of live values, and 4, 34 and 4 MiB of garbage. Only the first two are relocated, because
-//! together they free 38 MiB for 90 MiB of copying.
+//! For example, when it selects blob files for a relocation, a busy store must free a third of what
+//! it copies. Its blob files have 60, 30 and 60 MiB of live values, and 4, 34 and 4 MiB of garbage.
+//! Only the first two are relocated, because together they free 38 MiB for 90 MiB of copying.
 
 use crate::{
     limits::{
