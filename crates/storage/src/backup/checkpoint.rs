@@ -12,7 +12,7 @@ use std::{
 
 use kvstore_types::backup::BackupFile;
 
-use crate::{error::StoreError, position::Position, private_dir::create_private_dir};
+use crate::{error::StoreError, files::private_dir::create_private_dir, position::Position};
 
 #[derive(Debug)]
 pub struct Checkpoint {

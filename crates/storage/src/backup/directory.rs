@@ -18,7 +18,7 @@ use kvstore_types::{
 use super::chunk::read_chunk;
 use crate::{
     error::OpenError,
-    permissions::{self, AccessPurpose},
+    files::permissions::{self, AccessPurpose},
 };
 
 /// An error from reading, writing or restoring a backup.

@@ -26,7 +26,7 @@ use super::{
     new_backup::NewBackup,
     removal::remove,
 };
-use crate::dir_entries::quote_names;
+use crate::files::dir_entries::quote_names;
 
 #[derive(Debug, Clone)]
 pub struct BackupCollection {

@@ -1,5 +1,8 @@
 //! Defines `ClusterNode`, the operations that only a member of a cluster has.
 
+pub(crate) mod forwarding;
+pub(crate) mod status;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;

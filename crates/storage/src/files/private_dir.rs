@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use crate::cleanup::creating_directories;
+use crate::files::cleanup::creating_directories;
 
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;

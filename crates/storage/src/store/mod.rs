@@ -1,5 +1,20 @@
 //! Defines `Store`, the interface that the service layer calls and that every deployment
 //! implements.
+//!
+//! The submodules define what a store reports about itself, and the interfaces that only some stores
+//! have: `maintenance.rs` and `archive.rs` for a store with its own files, `cluster/` for a cluster
+//! node, and `backing_store.rs` for a store behind a cache.
+
+pub(crate) mod archive;
+pub(crate) mod backing_store;
+pub(crate) mod cluster;
+pub(crate) mod compaction;
+pub(crate) mod confirmed_time;
+pub(crate) mod maintenance;
+pub(crate) mod skipped_time;
+pub(crate) mod snapshot;
+pub(crate) mod state;
+pub(crate) mod status;
 
 use std::{future::Ready, sync::Arc, time::Duration};
 
@@ -12,7 +27,7 @@ use kvstore_types::{
 
 use crate::{
     ClusterNode, Maintenance, SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot,
-    StoreStatus, budget::ReservedRead, error::StoreError,
+    StoreStatus, error::StoreError, memory::budget::ReservedRead,
 };
 
 /// The error for change feed requests to a store that keeps no log.

@@ -3,13 +3,15 @@
 //! therefore runs inside `block_in_place`, which hands the worker's other tasks to another thread.
 //!
 //! A *step* is one poll of the work's future, so a step ends whenever the work waits for anything.
-//! Each step needs a *turn*, and there is one turn for each core (`long_work_turns.rs`).
+//! Each step needs a *turn*, and there is one turn for each core (`turns.rs`).
+
+mod turns;
 
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::long_work_turns::{LongStep, is_inside_step, next_turn};
+use crate::long_work::turns::{LongStep, is_inside_step, next_turn};
 
 /// Processing a message of this size takes about a millisecond.
 pub const BYTES_MIN: usize = 256 << 10;

@@ -1,6 +1,6 @@
-//! Limits how many steps of long work (`long_work.rs`) run at the same time. Each step needs a *turn*,
-//! and there is one turn for each core. More concurrent steps would not finish sooner, and every
-//! additional thread keeps memory in the allocator.
+//! Hands out the turns that limit how many steps of [long work](super) run at the same time. More
+//! steps than cores would not finish sooner, and every additional thread keeps memory in the
+//! allocator.
 
 use std::{
     cell::Cell,

@@ -1,13 +1,15 @@
 //! Memory reservations for a single value, which stay attached to the value until it is dropped.
-//! `response_memory.rs` handles responses with several entries.
+//! `response.rs` handles responses with several entries.
 
 use bytes::Bytes;
 use kvstore_types::{Entry, Key, Patch, Value, limits::INLINE_VALUE_BYTES_MAX};
 
 use crate::{
-    budget::{Budget, Reservation},
     error::EngineError,
-    response_memory::{reservation_max, shrink_for_sending},
+    memory::{
+        budget::{Budget, Reservation},
+        response::{reservation_max, shrink_for_sending},
+    },
 };
 
 /// The memory reservation for a single value, made before the value is read. Values up to 4 KiB

@@ -11,8 +11,8 @@ use kvstore_types::{
 };
 
 use crate::{
-    budget::{Budget, Reservation, ReservedRead},
     error::EngineError,
+    memory::budget::{Budget, Reservation, ReservedRead},
 };
 
 /// A reservation grows in steps of this size, so that a page of many small entries does not update

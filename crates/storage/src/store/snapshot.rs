@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use kvstore_types::{Entry, Key, Page, RangeQuery};
 
-use crate::{budget::ReservedRead, error::StoreError};
+use crate::{error::StoreError, memory::budget::ReservedRead};
 
 /// One state of a store, which later writes do not change (C35). It can hold a database
 /// connection, so it must not be kept while waiting for a client.
