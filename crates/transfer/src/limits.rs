@@ -39,7 +39,7 @@ pub(crate) const IMPORT_HEADER_BYTES_MAX: usize = 1 << 20;
 /// LibreOffice.
 pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
 /// The number of bytes of piped CSV that are searched for the decimal separator. This must be below
-/// `SPOOL_MEMORY_BYTES` in `import/input.rs`, so that the search needs no temporary file. A regular
+/// `SPOOL_MEMORY_BYTES` in `import/input/mod.rs`, so that the search needs no temporary file. A regular
 /// file is searched to its end.
 pub(crate) const IMPORT_DECIMAL_PROBE_BYTES_MAX: u64 = 2 << 20;
 /// The maximum number of keys that are remembered to detect duplicates.

@@ -3,7 +3,7 @@
 use kvstore_client::EncodedItems;
 
 use super::{
-    append::AppendRequest,
+    record::append::AppendRequest,
     state::{ImportTotals, InputRange},
 };
 use crate::limits::{IMPORT_SMALL_BATCH_BYTES_MAX, IMPORT_SMALL_BATCH_GROUP_RECORDS_MAX};

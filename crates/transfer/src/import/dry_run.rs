@@ -9,9 +9,9 @@ use serde_json::Value;
 use tokio::sync::mpsc::Receiver;
 
 use super::{
-    append::AppendRequest,
     batch::{ImportBatch, ReaderMessage},
-    rejection::with_key,
+    record::append::AppendRequest,
+    sender::rejection::with_key,
     state::ImportTotals,
 };
 use crate::{

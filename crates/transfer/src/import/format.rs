@@ -1,6 +1,9 @@
 //! The formats that an import reads, as `--format` names them and as they are detected.
 
-use super::{row_options::RowOptions, row_source::RowSource, table::CsvHeader};
+use super::{
+    rows::{json::RowSource, options::RowOptions},
+    table::CsvHeader,
+};
 
 /// The format of an import's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,89 +1,49 @@
 //! `kvstore import`: imports entries from a file or stdin in batches, keeping only a few batches in
 //! memory.
 //!
-//! One thread reads the input and builds batches (`batcher.rs`) while earlier batches are being
-//! sent (`batch_sender.rs`). A small state file (`state.rs`) records which part of the input is
+//! One thread reads the input and builds batches (`batcher/`) while earlier batches are being
+//! sent (`sender/`). A small state file (`state/`) records which part of the input is
 //! known to be stored, so that an interrupted import can be resumed.
 
-mod append;
-mod array;
 mod batch;
-mod batch_part;
-mod batch_sender;
 mod batcher;
-mod binary_input;
-mod collection_counter;
 mod detect;
-mod detect_object;
-mod detect_text;
-mod documents;
 mod dry_run;
-mod field_ttls;
-mod foreign;
 mod format;
-mod gap_detector;
-mod in_flight;
 mod input;
-mod item;
-mod item_evidence;
 mod json_reader;
-mod key_display;
-mod key_prefix;
-mod line_errors;
-mod line_parser;
 mod lines;
-mod losses;
 mod objects;
 mod options;
-mod other_items;
-mod outline;
-mod paged_hash_line;
-mod pending_batch;
+mod other_stores;
 mod reader_queue;
-mod readers;
 mod record;
-mod record_splitter;
 mod redis;
-mod rejection;
-mod repeated_keys;
-mod row_options;
-mod row_source;
-mod send;
-mod send_append;
-mod send_error;
-mod send_items;
-mod send_library;
-mod skipped_collections;
+mod rows;
+mod sender;
 mod source;
 mod starting_point;
 mod state;
-mod stored_prefix;
-mod suspect_keys;
 mod table;
-mod text_position;
-mod unknown_format;
-mod wrapped_map;
 
 use std::sync::atomic::Ordering;
 
 use kvstore_client::Client;
 
-pub(crate) use self::losses::DataLosses;
+pub(crate) use self::batcher::losses::DataLosses;
 use self::{
     batch::OnInvalid,
-    batch_sender::BatchSender,
-    batcher::{Batcher, BatcherSettings},
-    key_prefix::KeyPrefix,
+    batcher::{Batcher, BatcherSettings, key_prefix::KeyPrefix},
     reader_queue::ReaderQueue,
+    sender::main_loop::BatchSender,
     source::ImportSource,
     starting_point::StartingPoint,
 };
 pub use self::{
-    batch_sender::ImportOutcome,
     format::ImportFormat,
     options::{ImportOptions, OpenedSource},
-    row_options::RowOptions,
-    send_error::ImportBatchError,
+    rows::options::RowOptions,
+    sender::{error::ImportBatchError, main_loop::ImportOutcome},
     state::ImportTotals,
 };
 use crate::{amount::ProgressAmount, frontend::Frontend, retry::OutageTracker};

@@ -9,9 +9,9 @@ use kvstore_client::Lines;
 use super::{
     batcher::Batcher,
     json_reader::JsonReader,
-    line_parser::parse_line,
+    lines::parser::parse_line,
     record::{ParsedLine, SourceRecord},
-    row_source::{JsonItem, RowSource, item_json},
+    rows::json::{JsonItem, RowSource, item_json},
 };
 use crate::json;
 

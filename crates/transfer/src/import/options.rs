@@ -12,7 +12,7 @@ use super::{
     format::ImportFormat,
     input::{ImportInput, nothing_stored},
     redis::{self, KeySelection, RedisDumpFormat, RedisSource},
-    row_options::RowOptions,
+    rows::options::RowOptions,
     source::ImportSource,
 };
 use crate::files::is_redis_url;

@@ -8,13 +8,13 @@ use kvstore_storage::{Clock, SystemClock};
 
 use super::{
     batcher::Batcher,
-    foreign,
     format::DetectedFormat,
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
     lines, objects,
+    other_stores::etcd_and_consul,
     redis::{self, KeySelection, RedisDumpFormat, RedisSource},
-    row_options::RowOptions,
+    rows::options::RowOptions,
     state::ImportTotals,
     table,
 };
@@ -141,9 +141,11 @@ fn read_input(
             }
             objects::read_map(&mut JsonReader::new(input.reader())?, parse_mode, batcher)
         }
-        DetectedFormat::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
+        DetectedFormat::Etcd => {
+            etcd_and_consul::read_etcd(&mut JsonReader::new(input.reader())?, batcher)
+        }
         DetectedFormat::Consul => {
-            foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher)
+            etcd_and_consul::read_consul(&mut JsonReader::new(input.reader())?, batcher)
         }
     };
 

@@ -2,7 +2,10 @@
 
 use kvstore_types::Key;
 
-use super::{append::AppendRequest, field_ttls::FieldTtls, state::ImportTotals};
+use crate::import::{
+    record::{append::AppendRequest, field_ttls::FieldTtls},
+    state::ImportTotals,
+};
 
 #[derive(Default)]
 pub(super) struct CollectionCounter {
@@ -48,7 +51,7 @@ impl CollectionCounter {
         }
     }
 
-    pub(super) fn end_collection(&mut self) {
+    pub(crate) fn end_collection(&mut self) {
         self.current_key = None;
     }
 }

@@ -5,19 +5,19 @@
 
 use kvstore_types::{Key, redis_names::split_database};
 
-use super::record::ParsedLine;
 use crate::{
     NamedKey,
+    import::record::ParsedLine,
     json::{self, RawFields},
 };
 
 #[derive(Debug, Default)]
-pub(super) struct KeyPrefix(pub(super) String);
+pub(crate) struct KeyPrefix(pub(crate) String);
 
 impl KeyPrefix {
     /// Prepends the prefix to the key of a line, or makes the line invalid if that fails. The new
     /// JSON of an item is stored in `buffer`.
-    pub(super) fn apply<'a>(
+    pub(crate) fn apply<'a>(
         &self,
         line: ParsedLine<'a>,
         buffer: &'a mut Vec<u8>,

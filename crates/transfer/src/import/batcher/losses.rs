@@ -5,17 +5,16 @@ use std::collections::BTreeMap;
 
 use kvstore_types::Key;
 
-use super::key_display::display_key;
-use crate::limits::IMPORT_LOSSES_SHOWN_MAX;
+use crate::{import::record::display::display_key, limits::IMPORT_LOSSES_SHOWN_MAX};
 
 /// The warning for an expiry time that was reduced to the maximum.
-pub(super) const TTL_CLAMPED: &str =
+pub(crate) const TTL_CLAMPED: &str =
     "had an expiry time after 9999-01-01, and will expire on that day";
 /// The warning for a `ttl` that is probably meant as a Unix time, as in DynamoDB.
-pub(super) const LONG_TTL: &str = "had a ttl of more than ten years, which was read as a duration \
+pub(crate) const LONG_TTL: &str = "had a ttl of more than ten years, which was read as a duration \
     in seconds (if it is a Unix time, convert it to a date in expires_at)";
 /// The warning for an entry that was exported by a newer server.
-pub(super) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
+pub(crate) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
 /// The warning for a row that overwrites an earlier row with the same key.
 pub(super) const KEY_REPLACED: &str = "replaced an earlier row with the same key";
 /// The warning for a row that repeats a key without overwriting the earlier row. This happens if
@@ -42,13 +41,13 @@ impl DataLosses {
 
 /// Counts the occurrences of a warning, and keeps the first few as examples.
 #[derive(Debug, Default)]
-pub(super) struct Occurrences {
-    pub(super) count: u64,
+pub(crate) struct Occurrences {
+    pub(crate) count: u64,
     examples: Vec<String>,
 }
 
 impl Occurrences {
-    pub(super) fn add(&mut self, example: impl FnOnce() -> String) {
+    pub(crate) fn add(&mut self, example: impl FnOnce() -> String) {
         self.count += 1;
         if self.examples.len() < IMPORT_LOSSES_SHOWN_MAX {
             self.examples.push(example());
@@ -56,7 +55,7 @@ impl Occurrences {
     }
 
     /// Lists the examples, followed by the number of other occurrences.
-    pub(super) fn list(&self) -> String {
+    pub(crate) fn list(&self) -> String {
         let examples = self.examples.join(", ");
         match self.count - self.examples.len() as u64 {
             0 => examples,

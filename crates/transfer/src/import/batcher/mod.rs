@@ -11,21 +11,30 @@
 //! Every line advances the input offset, even if it is blank, expired or skipped. A batch can
 //! therefore have no items, and only carry its range of the input and the updated totals.
 
+mod collection_counter;
+mod documents;
+mod gap_detector;
+pub(super) mod key_prefix;
+pub(super) mod losses;
+mod pending_batch;
+mod repeated_keys;
+
 use kvstore_types::Key;
 
-use super::{
-    append::AppendRequest,
-    batch::{ImportBatch, OnInvalid, ReaderMessage},
+use self::{
     collection_counter::CollectionCounter,
     documents::convert_to_document,
     gap_detector::{CollectionGap, GapDetector},
     key_prefix::KeyPrefix,
     losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
     pending_batch::PendingBatch,
-    reader_queue::ReaderQueue,
-    record::{PLACEHOLDER_BYTES, ParsedLine, SourceRecord},
     repeated_keys::{RepeatedKeys, hash},
-    send_library::describe_library,
+};
+use super::{
+    batch::{ImportBatch, OnInvalid, ReaderMessage},
+    reader_queue::ReaderQueue,
+    record::{PLACEHOLDER_BYTES, ParsedLine, SourceRecord, append::AppendRequest},
+    sender::libraries::describe_library,
     state::{ImportTotals, InputRange},
 };
 

@@ -4,30 +4,32 @@ use foldhash::{HashMap, HashMapExt};
 use kvstore_client::EncodedItems;
 use kvstore_types::Key;
 
-use super::append::AppendRequest;
-use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_LIBRARIES_BYTES_MAX};
+use crate::{
+    import::record::append::AppendRequest,
+    limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_LIBRARIES_BYTES_MAX},
+};
 
 pub(super) struct PendingBatch {
-    pub(super) items: EncodedItems,
+    pub(crate) items: EncodedItems,
     /// Set if the batch is one append to a collection instead of a list of items.
-    pub(super) append: Option<Box<AppendRequest>>,
-    pub(super) libraries: Vec<String>,
+    pub(crate) append: Option<Box<AppendRequest>>,
+    pub(crate) libraries: Vec<String>,
     /// The input line number of each item or library, or of the append.
-    pub(super) lines: Vec<u64>,
+    pub(crate) lines: Vec<u64>,
     /// The index of each key's item, or `None` if the key's latest line is an append or has
     /// expired. Expired entries still count toward the batch size, so that the batch boundaries
     /// stay the same if more entries have expired by the time the import is resumed.
-    pub(super) keys: HashMap<Key, Option<usize>>,
+    pub(crate) keys: HashMap<Key, Option<usize>>,
     /// The indexes of the items whose key occurs again later in the batch.
     superseded: Vec<usize>,
     /// The total input size of the lines with these keys.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Hashes the input that the batch covers.
-    pub(super) hasher: blake3::Hasher,
+    pub(crate) hasher: blake3::Hasher,
 }
 
 impl PendingBatch {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             items: EncodedItems::default(),
             append: None,
@@ -41,7 +43,7 @@ impl PendingBatch {
     }
 
     /// Returns whether a line with this key and size must go into the next batch.
-    pub(super) fn is_full(&self, key: &Key, bytes: usize) -> bool {
+    pub(crate) fn is_full(&self, key: &Key, bytes: usize) -> bool {
         let is_new_key = !self.keys.contains_key(key);
         let has_too_many_keys = is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX;
         // An empty batch accepts a line of any size.

@@ -1,19 +1,27 @@
 //! Detects the format of an import's input from the options and the first byte, and checks that the
 //! options apply to that format.
 
+mod item_evidence;
+mod object;
+mod outline;
+mod text;
+mod unknown_format;
+mod wrapped_map;
+
 use std::path::Path;
 
 use anyhow::ensure;
 
+use self::{
+    object::{detect_from_object, validate_map},
+    text::detect_from_text,
+    unknown_format::starts_with_section,
+};
 use super::{
-    detect_object::{detect_from_object, validate_map},
-    detect_text::detect_from_text,
     format::{DetectedFormat, ImportFormat, rows_format},
     input::ImportInput,
     json_reader::JsonReader,
-    row_options::RowOptions,
-    row_source::key_path,
-    unknown_format::starts_with_section,
+    rows::{json::key_path, options::RowOptions},
 };
 
 /// Detects the format of the input without consuming it.

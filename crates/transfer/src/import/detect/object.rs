@@ -13,14 +13,16 @@ use std::{io::BufRead, path::Path};
 
 use anyhow::{Context, anyhow, ensure};
 
-use super::{
-    format::{DetectedFormat, rows_format},
-    json_reader::{JsonReadError, JsonReader},
-    outline::ObjectOutline,
-    row_options::RowOptions,
-    row_source::key_path,
+use super::outline::ObjectOutline;
+use crate::{
+    import::{
+        format::{DetectedFormat, rows_format},
+        json_reader::{JsonReadError, JsonReader},
+        rows::{json::key_path, options::RowOptions},
+    },
+    large_line::MARKED_START,
+    text_encoding::strip_bom,
 };
-use crate::{large_line::MARKED_START, text_encoding::strip_bom};
 
 const KEY_FIELD_HINT: &str = "specify the key field, for example --key id";
 

@@ -9,13 +9,12 @@
 //!
 //! The predicates can overlap, and the caller decides which one takes precedence.
 
-use super::{
-    item_evidence::ItemEvidence,
-    json_reader::{JsonReadError, JsonReader},
-    wrapped_map::MapShape,
+use super::{item_evidence::ItemEvidence, wrapped_map::MapShape};
+use crate::{
+    import::json_reader::{JsonReadError, JsonReader},
+    json::RawFields,
+    library_line::LIBRARY_FIELD,
 };
-use crate::json::RawFields;
-use crate::library_line::LIBRARY_FIELD;
 
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
 /// Common pagination fields of API responses, in lowercase and without underscores.
@@ -41,7 +40,7 @@ pub(super) struct ObjectOutline {
     /// Whether the object has the key field that was passed to `read`.
     pub(super) has_row_key_field: bool,
     pub(super) spans_lines: bool,
-    pub(super) item: ItemEvidence,
+    pub(crate) item: ItemEvidence,
     etcd: EtcdEvidence,
     page: PageEvidence,
     pub(super) shape: MapShape,
@@ -64,7 +63,7 @@ struct PageEvidence {
 
 impl ObjectOutline {
     /// Reads an object to its end. After an error, the outline describes the fields read so far.
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         json: &mut JsonReader<'_>,
         key_field: Option<&str>,
@@ -147,7 +146,7 @@ impl ObjectOutline {
     }
 
     /// Returns the field that is an array of objects, if there is exactly one.
-    pub(super) fn rows_field(&self) -> Option<&str> {
+    pub(crate) fn rows_field(&self) -> Option<&str> {
         if self.page.row_arrays == 1 { self.page.last_row_array.as_deref() } else { None }
     }
 }

@@ -6,15 +6,18 @@ use std::io::{BufRead, Read};
 use anyhow::{bail, ensure};
 use kvstore_text::StrayText;
 
-use super::{
-    binary_input::{BINARY, is_binary, is_rdb},
-    format::{DetectedFormat, ImportFormat},
-    json_reader::JsonReadError,
-    row_options::RowOptions,
-    table::{CsvHeader, explain_missing_header},
-    unknown_format::{is_decorated_json, resembled_format, unknown_format},
+use super::unknown_format::{is_decorated_json, resembled_format, unknown_format};
+use crate::{
+    import::{
+        format::{DetectedFormat, ImportFormat},
+        input::binary::{BINARY, is_binary, is_rdb},
+        json_reader::JsonReadError,
+        rows::options::RowOptions,
+        table::{CsvHeader, explain_missing_header},
+    },
+    limits::IMPORT_HEADER_BYTES_MAX,
+    text_encoding::strip_bom,
 };
-use crate::{limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
 
 pub(super) fn detect_from_text(
     reader: &mut dyn BufRead,

@@ -3,7 +3,7 @@
 
 use crate::{compression::Compression, text_encoding::detect_utf_16};
 
-pub(super) const BINARY: &str = "binary data or UTF-32 text; convert it to JSON or CSV in UTF-8";
+pub(crate) const BINARY: &str = "binary data or UTF-32 text; convert it to JSON or CSV in UTF-8";
 
 /// The magic bytes of an unsupported type of file.
 struct Signature {
@@ -68,7 +68,7 @@ const SIGNATURES: &[Signature] = &[
 ];
 
 /// Describes an input that cannot be imported, given its first bytes after decompression.
-pub(super) fn unsupported_type(beginning: &[u8]) -> Option<&'static str> {
+pub(crate) fn unsupported_type(beginning: &[u8]) -> Option<&'static str> {
     // A value in a dump can have magic bytes at any offset.
     if is_rdb(beginning) {
         return None;
@@ -90,12 +90,12 @@ pub(super) fn unsupported_type(beginning: &[u8]) -> Option<&'static str> {
     only_resembles_utf_16.then_some(BINARY)
 }
 
-pub(super) fn is_rdb(beginning: &[u8]) -> bool {
+pub(crate) fn is_rdb(beginning: &[u8]) -> bool {
     beginning.starts_with(b"REDIS00") || beginning.starts_with(b"VALKEY0")
 }
 
 /// Returns whether there are too many control characters for text. Random data has about 8%.
-pub(super) fn is_binary(beginning: &[u8]) -> bool {
+pub(crate) fn is_binary(beginning: &[u8]) -> bool {
     // The ranges leave out whitespace such as tabs and line breaks, and the escape character.
     let controls = beginning.iter().filter(|byte| matches!(byte, 0..=8 | 14..=25)).count();
     controls > beginning.len() / 64

@@ -1,6 +1,9 @@
 //! Opens the input of an import, which is a file or stdin and may be compressed. Supports skipping
 //! to a saved offset.
 
+pub(super) mod binary;
+mod observers;
+
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Read, Seek},
@@ -11,9 +14,9 @@ use std::{
 use anyhow::{Context, anyhow, bail, ensure};
 use tempfile::SpooledTempFile;
 
-use super::{
-    binary_input::unsupported_type,
-    readers::{BUFFER_BYTES, CountingReader, Tee},
+use self::{
+    binary::unsupported_type,
+    observers::{BUFFER_BYTES, CountingReader, Tee},
 };
 use crate::{
     compression::Compression,

@@ -16,9 +16,9 @@ pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 /// A reader that copies everything it reads to a spool file.
 pub(super) struct Tee<'a> {
-    pub(super) inner: &'a mut dyn BufRead,
+    pub(crate) inner: &'a mut dyn BufRead,
     pub(super) spool: &'a mut SpooledTempFile,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Read for Tee<'_> {

@@ -5,7 +5,7 @@ use crate::text_encoding::strip_bom;
 
 /// The result of scanning a chunk, with the number of bytes consumed.
 #[derive(Clone, Copy)]
-pub(super) enum ScanResult {
+pub(crate) enum ScanResult {
     /// The current item continues in the next chunk.
     Incomplete(usize),
     /// The current item ends at this offset.
@@ -16,14 +16,14 @@ pub(super) enum ScanResult {
 
 impl ScanResult {
     /// Returns the number of bytes that were consumed.
-    pub(super) const fn bytes(self) -> usize {
+    pub(crate) const fn bytes(self) -> usize {
         match self {
             Self::Incomplete(bytes) | Self::Item(bytes) | Self::ArrayEnd(bytes) => bytes,
         }
     }
 
     /// Returns whether the item or the array ends in this chunk.
-    pub(super) const fn is_complete(self) -> bool {
+    pub(crate) const fn is_complete(self) -> bool {
         !matches!(self, Self::Incomplete(_))
     }
 }
@@ -31,7 +31,7 @@ impl ScanResult {
 /// Finds item boundaries without validating the items. Syntax errors are reported later, when each
 /// item is parsed.
 #[derive(Debug, Default)]
-pub(super) struct ArrayScanner {
+pub(crate) struct ArrayScanner {
     /// The number of open objects and arrays in the current item.
     depth: usize,
     string: StringState,
@@ -50,7 +50,7 @@ enum StringState {
 
 impl ArrayScanner {
     /// Scans the next chunk of the array.
-    pub(super) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
+    pub(crate) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
         for (offset, byte) in chunk.iter().enumerate() {
             if let Some(result) = self.scan_byte(*byte, offset) {
                 return result;
@@ -120,7 +120,7 @@ impl StringState {
 
 /// Returns the offset of the first item if the input starts with an array, or with an object whose
 /// first field is the array `items`.
-pub(super) fn opening_len(beginning: &[u8]) -> Option<usize> {
+pub(crate) fn opening_len(beginning: &[u8]) -> Option<usize> {
     let mut rest = strip_bom(beginning).trim_ascii_start();
     if let Some(object) = rest.strip_prefix(b"{") {
         let value = object.trim_ascii_start().strip_prefix(br#""items""#)?.trim_ascii_start();
@@ -131,19 +131,19 @@ pub(super) fn opening_len(beginning: &[u8]) -> Option<usize> {
 
 /// Returns whether the bytes after an item continue an array. No NDJSON line starts with a comma or
 /// a closing bracket.
-pub(super) fn continues_array(rest: &[u8]) -> bool {
+pub(crate) fn continues_array(rest: &[u8]) -> bool {
     matches!(rest.trim_ascii_start(), [b',' | b']', ..])
 }
 
 /// Strips the leading comma and whitespace from an item.
-pub(super) fn without_separator(item: &[u8]) -> &[u8] {
+pub(crate) fn without_separator(item: &[u8]) -> &[u8] {
     let text = item.trim_ascii_start();
     text.strip_prefix(b",").unwrap_or(text).trim_ascii_start()
 }
 
 /// Returns the number of bytes to ignore after the array: whitespace and the closing brace of an
 /// enclosing object.
-pub(super) fn closing_len(rest: &[u8]) -> usize {
+pub(crate) fn closing_len(rest: &[u8]) -> usize {
     rest.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b'}').count()
 }
 

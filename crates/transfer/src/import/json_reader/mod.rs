@@ -1,12 +1,15 @@
 //! A pull parser for the outer levels of a JSON document. It buffers one value at a time, up to a
 //! size limit, and uses `array.rs` to find the end of each value.
 
+pub(super) mod array;
+mod text_position;
+
 use std::io::{self, BufRead};
 
 use kvstore_text::StrayText;
 use serde_json::value::RawValue;
 
-use super::{array::ArrayScanner, text_position::TextPosition};
+use self::{array::ArrayScanner, text_position::TextPosition};
 use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 const TRUNCATED: &str = "unexpected EOF: the input may be truncated";

@@ -1,17 +1,24 @@
 //! Reads items from NDJSON or from a JSON array.
 
+mod errors;
+mod paged_hash;
+pub(super) mod parser;
+mod splitter;
+
 use anyhow::Context;
 use kvstore_client::Lines;
 use kvstore_types::Key;
 
+use self::{
+    errors::syntax_error_cause,
+    parser::parse_line,
+    splitter::{RecordSplitter, SplitResult},
+};
 use super::{
     batcher::Batcher,
     input::ImportInput,
-    line_errors::syntax_error_cause,
-    line_parser::parse_line,
-    other_items::ConsulItem,
+    other_stores::ConsulItem,
     record::{ParsedLine, SourceRecord},
-    record_splitter::{RecordSplitter, SplitResult},
 };
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 

@@ -4,8 +4,8 @@
 use kvstore_types::{CollectionKind, Timestamp};
 use serde_json::value::RawValue;
 
-use super::append::{AppendRequest, new_request};
 use crate::{
+    import::record::append::{AppendRequest, new_request},
     limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
     paged_hash::HashLine,
 };

@@ -20,22 +20,23 @@ use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{
-    append::{is_append_line, parse_append_line},
-    line_errors::explain_unknown_line,
-    losses::{LONG_TTL, TTL_CLAMPED, UNKNOWN_FIELDS},
-    other_items::{TranslateError, TranslatedItem, translate},
-    paged_hash_line::parse_paged_hash,
-    record::ParsedLine,
-};
+use super::{errors::explain_unknown_line, paged_hash::parse_paged_hash};
 use crate::{
+    import::{
+        batcher::losses::{LONG_TTL, TTL_CLAMPED, UNKNOWN_FIELDS},
+        other_stores::{TranslateError, TranslatedItem, translate},
+        record::{
+            ParsedLine,
+            append::{is_append_line, parse_append_line},
+        },
+    },
     json::RawFields,
     library_line::{LIBRARY_FIELD, LibraryLine},
 };
 
 /// Parses a line as a kvstore item, or else as an item of another supported program. The JSON of a
 /// returned item is stored in `json`.
-pub(super) fn parse_line<'a>(
+pub(crate) fn parse_line<'a>(
     line: &[u8],
     parse_mode: Lines,
     json: &'a mut Vec<u8>,

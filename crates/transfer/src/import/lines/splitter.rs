@@ -8,11 +8,15 @@
 
 use std::io::{self, BufRead};
 
-use super::{
-    array::{self, ArrayScanner, ScanResult},
-    batcher::Batcher,
+use crate::{
+    import::{
+        batcher::Batcher,
+        json_reader::array::{self, ArrayScanner, ScanResult},
+    },
+    large_line,
+    limits::IMPORT_LINE_BYTES_MAX,
+    text_encoding::strip_bom,
 };
-use crate::{large_line, limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 /// If a long record grows the buffer beyond this size, the buffer is released afterwards.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
@@ -52,23 +56,23 @@ pub(super) enum SplitResult {
 }
 
 impl<'r> RecordSplitter<'r> {
-    pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
+    pub(crate) const fn new(reader: &'r mut dyn BufRead) -> Self {
         Self { reader, mode: SplitMode::Undetected, raw: Vec::new(), content_start: 0 }
     }
 
     /// Returns all bytes of the most recently read record.
-    pub(super) fn raw(&self) -> &[u8] {
+    pub(crate) fn raw(&self) -> &[u8] {
         &self.raw
     }
 
     /// Returns the content of the most recently read record.
-    pub(super) fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         let text = self.raw.get(self.content_start..).unwrap_or_default();
         if matches!(self.mode, SplitMode::Items(_)) { array::without_separator(text) } else { text }
     }
 
     /// Reads the next record.
-    pub(super) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
+    pub(crate) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
         if self.raw.capacity() > BUFFER_RETAINED_BYTES {
             self.raw = Vec::new();
         }

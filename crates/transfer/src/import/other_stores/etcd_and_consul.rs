@@ -5,14 +5,15 @@ use anyhow::{Context, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 
-use super::{
-    batcher::Batcher,
-    item::encode_item,
-    json_reader::JsonReader,
-    other_items::ConsulItem,
-    record::{ParsedLine, SourceRecord},
+use super::{ConsulItem, item::encode_item};
+use crate::{
+    import::{
+        batcher::Batcher,
+        json_reader::JsonReader,
+        record::{ParsedLine, SourceRecord},
+    },
+    limits::IMPORT_BATCH_ITEMS_MAX,
 };
-use crate::limits::IMPORT_BATCH_ITEMS_MAX;
 
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
 const NOT_CONSUL: &str =
@@ -37,7 +38,7 @@ struct EtcdTally {
 }
 
 /// Passes every entry of an etcd export to the batcher.
-pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+pub(crate) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
     let mut is_etcd_response = false;
     // `count` is the total number of keys in the range, even if the response was limited.
     let mut count = 0;
@@ -122,7 +123,7 @@ fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> 
 }
 
 /// Passes every entry of a Consul export to the batcher.
-pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+pub(crate) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
     json.open(b'[').context(NOT_CONSUL)?;
     while let Some(element) = json.next_element().context(NOT_CONSUL)? {
         let entry: ConsulItem = parse(element, NOT_CONSUL, batcher)?;

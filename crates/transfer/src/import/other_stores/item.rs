@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_client::BatchItem;
 use kvstore_types::{Key, Ttl};
 
-use super::{key_display::display_key, record::ParsedLine};
+use crate::import::record::{ParsedLine, display::display_key};
 
 /// Validates the key and writes the JSON of the batch item to `json`.
 pub(super) fn encode_item<'a>(

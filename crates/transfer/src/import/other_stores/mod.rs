@@ -4,6 +4,8 @@
 mod cloudflare;
 mod consul;
 mod deno;
+pub(super) mod etcd_and_consul;
+mod item;
 mod redis_dump;
 mod translated;
 

@@ -13,20 +13,20 @@ use crate::{append_line::AppendLine, json::RawFields};
 
 /// The request for one line.
 #[derive(Debug)]
-pub(super) struct AppendRequest {
-    pub(super) key: Key,
-    pub(super) kind: CollectionKind,
+pub(crate) struct AppendRequest {
+    pub(crate) key: Key,
+    pub(crate) kind: CollectionKind,
     /// The elements, as one JSON array for each call of the server.
-    pub(super) arrays: Vec<Box<RawValue>>,
-    pub(super) options: AppendOptions,
+    pub(crate) arrays: Vec<Box<RawValue>>,
+    pub(crate) options: AppendOptions,
     /// Whether the collection has expired, in which case the request is not sent.
-    pub(super) has_expired: bool,
-    pub(super) field_ttls: FieldTtls,
+    pub(crate) has_expired: bool,
+    pub(crate) field_ttls: FieldTtls,
 }
 
 impl AppendRequest {
     /// Returns a request that deletes the key, by replacing it with a list that has no elements.
-    pub(super) fn deletion(&self) -> serde_json::Result<Self> {
+    pub(crate) fn deletion(&self) -> serde_json::Result<Self> {
         let elements = RawValue::from_string("[]".into())?;
         let mut options = AppendOptions::default();
         options.replace = true;
@@ -43,14 +43,14 @@ impl AppendRequest {
 }
 
 /// Returns whether a line is meant to append to a collection.
-pub(super) fn is_append_line(line: &[u8]) -> bool {
+pub(crate) fn is_append_line(line: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(line) else { return false };
     let Some(fields) = RawFields::parse(text) else { return false };
     fields.get("append").is_some() && fields.get("value").is_none()
 }
 
 /// Parses a line. `now` determines whether its expiry time has passed.
-pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
+pub(crate) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
     let AppendLine::<Box<RawValue>> { key, redis_name, append, expires_at, .. } =
         serde_json::from_slice(line)
             .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
@@ -82,7 +82,7 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
 }
 
 /// Returns a request whose only option is the expiry.
-pub(super) fn new_request(
+pub(crate) fn new_request(
     key: &str,
     kind: CollectionKind,
     arrays: Vec<Box<RawValue>>,

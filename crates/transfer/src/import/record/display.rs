@@ -6,6 +6,6 @@ use kvstore_text::escape;
 const KEY_DISPLAY_CHARS_MAX: usize = 60;
 
 /// Returns the key quoted, shortened and with control characters escaped.
-pub(super) fn display_key(key: &[u8]) -> String {
+pub(crate) fn display_key(key: &[u8]) -> String {
     format!("\"{}\"", kvstore_text::shorten(&escape(key), KEY_DISPLAY_CHARS_MAX))
 }

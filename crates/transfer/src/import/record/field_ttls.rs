@@ -11,12 +11,12 @@ use serde_json::value::RawValue;
 use crate::limits::FIELD_DEADLINE_MILLIS_MAX;
 
 /// Explains an error for which [`is_rejected_by_older_server`] holds.
-pub(super) const OLDER_SERVER: &str = "the hash has fields with TTLs, which this version of the \
+pub(crate) const OLDER_SERVER: &str = "the hash has fields with TTLs, which this version of the \
     server does not support; upgrade every node, and run the import again";
 
 /// Whether the elements of an append are fields with TTLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldTtls {
+pub(crate) enum FieldTtls {
     Absent,
     Present,
     /// Every element is a field that has expired.
@@ -26,7 +26,7 @@ pub(super) enum FieldTtls {
 impl FieldTtls {
     /// Examines the elements of a hash. Fails if a deadline is invalid. The server reports any other
     /// mistake.
-    pub(super) fn of(elements: &RawValue, now: Timestamp) -> Result<Self, String> {
+    pub(crate) fn of(elements: &RawValue, now: Timestamp) -> Result<Self, String> {
         let Ok(fields) = serde_json::from_str::<Vec<Vec<&RawValue>>>(elements.get()) else {
             return Ok(Self::Absent);
         };
@@ -72,7 +72,7 @@ fn invalid_deadline(index: usize) -> String {
 }
 
 /// Returns whether a server has rejected valid fields with TTLs because it knows only pairs.
-pub(super) fn is_rejected_by_older_server(ttls: FieldTtls, error: &ClientError) -> bool {
+pub(crate) fn is_rejected_by_older_server(ttls: FieldTtls, error: &ClientError) -> bool {
     let ClientError::Refused { problem } = error else { return false };
     let mut details = problem.errors.iter().map(|error| &error.detail).chain([&problem.detail]);
 

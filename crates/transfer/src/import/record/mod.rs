@@ -1,8 +1,12 @@
 //! One line, array item or CSV row of an import's source, in the form that the batcher accepts.
 
+pub(super) mod append;
+pub(super) mod display;
+pub(super) mod field_ttls;
+
 use kvstore_types::Key;
 
-use super::append::AppendRequest;
+use self::append::AppendRequest;
 
 /// Stands in for the input bytes of a record that has none. It advances the offset, because a batch
 /// is only sent if the offset has moved.

@@ -12,10 +12,8 @@ use super::{
 };
 use crate::{
     import::{
-        append::AppendRequest,
         batcher::Batcher,
-        field_ttls::FieldTtls,
-        record::{ParsedLine, SourceRecord},
+        record::{ParsedLine, SourceRecord, append::AppendRequest, field_ttls::FieldTtls},
     },
     limits::{
         FIELD_DEADLINE_MILLIS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX,

@@ -20,9 +20,8 @@ use crate::{
     NamedKey,
     import::{
         batcher::Batcher,
-        key_display::display_key,
-        record::{ParsedLine, SourceRecord},
-        send_library::describe_library,
+        record::{ParsedLine, SourceRecord, display::display_key},
+        sender::libraries::describe_library,
     },
 };
 

@@ -8,22 +8,22 @@ use crate::{
 };
 
 /// Describes where the rows are in the input and how to build their keys.
-pub(super) struct RowSource {
+pub(crate) struct RowSource {
     /// The field that contains the key, as a name or a JSON pointer.
-    pub(super) key: String,
-    pub(super) keeps_key_field: bool,
+    pub(crate) key: String,
+    pub(crate) keeps_key_field: bool,
     /// The field that contains the rows, if the input consists of API response pages.
-    pub(super) rows_field: Option<String>,
+    pub(crate) rows_field: Option<String>,
 }
 
-pub(super) struct JsonItem {
-    pub(super) json: String,
+pub(crate) struct JsonItem {
+    pub(crate) json: String,
     /// A warning about the key.
-    pub(super) warning: Option<&'static str>,
+    pub(crate) warning: Option<&'static str>,
 }
 
 impl RowSource {
-    pub(super) fn item(&self, row: &str) -> Result<JsonItem, String> {
+    pub(crate) fn item(&self, row: &str) -> Result<JsonItem, String> {
         let name = &self.key;
         let mut key_json = row;
         for field in key_path(name) {
@@ -64,7 +64,7 @@ impl RowSource {
 }
 
 /// Splits a field name or JSON pointer into the path of a row's key.
-pub(super) fn key_path(key: &str) -> Vec<String> {
+pub(crate) fn key_path(key: &str) -> Vec<String> {
     match key.strip_prefix('/') {
         Some(pointer) => {
             pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
@@ -73,6 +73,6 @@ pub(super) fn key_path(key: &str) -> Vec<String> {
     }
 }
 
-pub(super) fn item_json(key: &str, value: &str) -> String {
+pub(crate) fn item_json(key: &str, value: &str) -> String {
     format!("{{\"key\":{},\"value\":{value}}}", json::string(key))
 }

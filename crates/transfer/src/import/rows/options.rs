@@ -18,12 +18,12 @@ pub struct RowOptions {
 }
 
 impl RowOptions {
-    pub(super) fn prefix(&self) -> &str {
+    pub(crate) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }
 
     /// Returns whether any CSV-only option is set.
-    pub(super) fn has_csv_options(&self) -> bool {
+    pub(crate) fn has_csv_options(&self) -> bool {
         !self.numbers.is_empty() || self.dialect != CsvDialect::default()
     }
 }

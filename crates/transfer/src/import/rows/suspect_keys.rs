@@ -11,7 +11,7 @@ const MISSING_VALUES: [&str; 4] = ["null", "nan", "\\n", "#n/a"];
 /// Returns a warning if the key looks like an integer that was exported as a float (`42.0`), or
 /// like a placeholder for a missing value (`NaN`). An application would not find such an entry
 /// under the key that it expects.
-pub(super) fn key_warning(key: &str) -> Option<&'static str> {
+pub(crate) fn key_warning(key: &str) -> Option<&'static str> {
     if MISSING_VALUES.iter().any(|missing| key.eq_ignore_ascii_case(missing)) {
         return Some(MISSING_WARNING);
     }

@@ -8,15 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kvstore_client::ClientError;
 
 use super::{
-    append::AppendRequest,
-    batch::{ImportBatch, OnInvalid},
-    field_ttls::is_rejected_by_older_server,
+    error::SendError,
     rejection::{CONTENT_TOO_LARGE, RejectedLine},
-    send::{Delivery, RetryingSender, SendResult, parse_key},
-    send_error::SendError,
-    skipped_collections::AppendPlan,
+    retrying::{Delivery, RetryingSender, SendResult, parse_key},
 };
-use crate::fitting::AppendTarget;
+use crate::{
+    fitting::AppendTarget,
+    import::{
+        batch::{ImportBatch, OnInvalid},
+        record::{append::AppendRequest, field_ttls::is_rejected_by_older_server},
+        state::skipped_collections::AppendPlan,
+    },
+};
 
 /// The request number of the first append for a line.
 const FIRST_REQUEST_NUMBER: usize = 0;
@@ -25,7 +28,7 @@ const BAD_REQUEST: u16 = 400;
 /// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
 /// elements of the earlier lines. With `AppendPlan::Omit`, nothing is sent, because the
 /// collection is already being skipped.
-pub(super) async fn send_append(
+pub(crate) async fn send_append(
     sender: &RetryingSender,
     batch: &ImportBatch,
     request: &AppendRequest,

@@ -4,13 +4,14 @@ use std::borrow::Cow;
 
 use kvstore_client::EncodedItems;
 
-use super::{batch::ImportBatch, rejection::RejectedLine};
+use super::rejection::RejectedLine;
+use crate::import::batch::ImportBatch;
 
 /// The items of a batch that are sent in one request.
 pub(super) struct BatchPart<'a> {
-    pub(super) items: Cow<'a, EncodedItems>,
+    pub(crate) items: Cow<'a, EncodedItems>,
     /// The line number of each item.
-    pub(super) lines: Vec<u64>,
+    pub(crate) lines: Vec<u64>,
     /// Whether the part results from halving a request that was too large.
     pub(super) is_divided: bool,
 }

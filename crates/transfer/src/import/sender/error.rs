@@ -3,12 +3,14 @@
 use anyhow::anyhow;
 use kvstore_client::{ClientError, Problem, WriteOutcome};
 
-use super::{
-    batch::ImportBatch,
-    field_ttls::{OLDER_SERVER, is_rejected_by_older_server},
-    rejection::{item_errors, with_key},
+use super::rejection::{item_errors, with_key};
+use crate::{
+    frontend::Frontend,
+    import::{
+        batch::ImportBatch,
+        record::field_ttls::{OLDER_SERVER, is_rejected_by_older_server},
+    },
 };
-use crate::frontend::Frontend;
 
 /// The batch was not stored, or its outcome is unknown.
 #[derive(Debug)]

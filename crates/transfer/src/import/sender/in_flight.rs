@@ -2,8 +2,10 @@
 
 use foldhash::HashSet;
 
-use super::batch::ImportBatch;
-use crate::limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, REQUEST_JSON_BYTES_MAX};
+use crate::{
+    import::batch::ImportBatch,
+    limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, REQUEST_JSON_BYTES_MAX},
+};
 
 #[derive(Default)]
 pub(super) struct InFlightBatches {
@@ -17,7 +19,7 @@ pub(super) struct InFlightBatches {
 }
 
 impl InFlightBatches {
-    pub(super) fn new(restores_metadata: bool) -> Self {
+    pub(crate) fn new(restores_metadata: bool) -> Self {
         Self { restores_metadata, ..Self::default() }
     }
 
@@ -43,7 +45,7 @@ impl InFlightBatches {
         batch.keys.iter().all(|key| !self.key_hashes.contains(key))
     }
 
-    pub(super) fn add(&mut self, batch: &ImportBatch) {
+    pub(crate) fn add(&mut self, batch: &ImportBatch) {
         self.count += 1;
         if batch.is_large() {
             self.large_count += 1;
@@ -52,7 +54,7 @@ impl InFlightBatches {
         self.key_hashes.extend(&batch.keys);
     }
 
-    pub(super) fn remove(&mut self, batch: &ImportBatch) {
+    pub(crate) fn remove(&mut self, batch: &ImportBatch) {
         self.count -= 1;
         if batch.is_large() {
             self.large_count -= 1;

@@ -6,13 +6,15 @@
 //!   caller to be saved.
 
 use super::{
-    batch::{ImportBatch, OnInvalid},
     batch_part::BatchPart,
+    error::SendError,
     rejection::{RejectedLine, rejected_lines},
-    send::{Delivery, RetryingSender, SendResult},
-    send_error::SendError,
+    retrying::{Delivery, RetryingSender, SendResult},
 };
-use crate::fitting::is_body_too_large;
+use crate::{
+    fitting::is_body_too_large,
+    import::batch::{ImportBatch, OnInvalid},
+};
 
 /// The server's response to one part of a batch, unless that response stops the import.
 enum PartOutcome {

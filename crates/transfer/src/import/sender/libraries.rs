@@ -7,12 +7,11 @@
 use std::sync::OnceLock;
 
 use super::{
-    batch::ImportBatch,
+    error::SendError,
     rejection::RejectedLine,
-    send::{Delivery, RetryingSender, SendResult},
-    send_error::SendError,
+    retrying::{Delivery, RetryingSender, SendResult},
 };
-use crate::stored_libraries::store_libraries;
+use crate::{import::batch::ImportBatch, stored_libraries::store_libraries};
 
 /// A message shows at most this many characters of a library's first line.
 const HEADER_CHARS_MAX: usize = 80;
@@ -45,7 +44,7 @@ pub(super) async fn send_libraries(
 }
 
 /// Names a library by its first line.
-pub(super) fn describe_library(code: &str) -> String {
+pub(crate) fn describe_library(code: &str) -> String {
     let header = code.lines().next().unwrap_or_default();
     let header: String = header.chars().take(HEADER_CHARS_MAX).collect();
     format!("the function library {header:?}")

@@ -11,20 +11,21 @@ use kvstore_client::Client;
 use tokio::{sync::mpsc::Receiver, task::JoinSet};
 
 use super::{
-    batch::{ImportBatch, OnInvalid, ReaderMessage},
+    append::send_append,
+    error::SendError,
     in_flight::InFlightBatches,
+    items::send_batch,
+    libraries::send_libraries,
     rejection::{RejectedLine, with_key},
-    send::{RetryingSender, SendResult},
-    send_append::send_append,
-    send_error::SendError,
-    send_items::send_batch,
-    send_library::send_libraries,
-    skipped_collections::SkippedCollections,
-    state::{ImportState, ImportTotals},
+    retrying::{RetryingSender, SendResult},
     stored_prefix::StoredPrefix,
 };
 use crate::{
     frontend::{Frontend, ProgressReporter},
+    import::{
+        batch::{ImportBatch, OnInvalid, ReaderMessage},
+        state::{ImportState, ImportTotals, skipped_collections::SkippedCollections},
+    },
     limits::IMPORT_ERRORS_SHOWN_MAX,
     resume_file::ResumeFile,
     retry::OutageTracker,
@@ -42,7 +43,7 @@ pub enum ImportOutcome {
 }
 
 /// Sends the batches of an import and tracks which of them are stored.
-pub(super) struct BatchSender {
+pub(crate) struct BatchSender {
     sender: Arc<RetryingSender>,
     stored: StoredPrefix,
     progress: Box<dyn ProgressReporter>,
@@ -78,7 +79,7 @@ struct FinishedSend {
 }
 
 impl BatchSender {
-    pub(super) fn new(
+    pub(crate) fn new(
         client: Client,
         outage: OutageTracker,
         on_invalid: OnInvalid,
@@ -111,7 +112,7 @@ impl BatchSender {
     }
 
     /// Runs until the entire source is stored, a signal arrives, or an error occurs.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &mut self,
         mut source: Receiver<ReaderMessage>,
         frontend: &dyn Frontend,
@@ -292,12 +293,12 @@ impl BatchSender {
     }
 
     /// Returns whether no batch has been sent, in which case there is nothing to resume.
-    pub(super) const fn has_sent_nothing(&self) -> bool {
+    pub(crate) const fn has_sent_nothing(&self) -> bool {
         self.next_sequence == 0 && self.stored.state.offset() == 0
     }
 
     /// Returns the totals for the prefix of the input that is known to be stored.
-    pub(super) fn totals(&self) -> ImportTotals {
+    pub(crate) fn totals(&self) -> ImportTotals {
         self.stored.state.totals()
     }
 }

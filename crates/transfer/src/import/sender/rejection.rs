@@ -2,14 +2,16 @@
 
 use kvstore_client::ClientError;
 
-use super::{batch::ImportBatch, key_display::display_key};
-use crate::json::RawFields;
+use crate::{
+    import::{batch::ImportBatch, record::display::display_key},
+    json::RawFields,
+};
 
 pub(super) const CONTENT_TOO_LARGE: u16 = 413;
 
 pub(super) struct RejectedLine {
-    pub(super) line: u64,
-    pub(super) reason: String,
+    pub(crate) line: u64,
+    pub(crate) reason: String,
 }
 
 /// Returns the line number and reason of each item that an error identifies. `lines` has the line
@@ -52,7 +54,7 @@ fn item_index(pointer: &str) -> Option<usize> {
 
 /// Adds the key to the reason for rejecting an item, because a user cannot find an item of a Redis
 /// server or a dump by its number.
-pub(super) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
+pub(crate) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
     if batch.unit == "item"
         && let Some(key) = key_at_line(batch, line)
     {

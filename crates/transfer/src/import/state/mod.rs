@@ -8,12 +8,15 @@
 //! last stored batch. A resumed import compares their hashes with the input, and continues after
 //! them.
 
+pub(super) mod skipped_collections;
+
 use std::{io, path::Path};
 
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::{input::ImportInput, skipped_collections::SkippedCollections};
+use self::skipped_collections::SkippedCollections;
+use super::input::ImportInput;
 use crate::resume_file::ResumeFile;
 
 const FORMAT: u32 = 2;

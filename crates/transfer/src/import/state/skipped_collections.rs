@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::append::AppendRequest;
+use crate::import::record::append::AppendRequest;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SkippedCollections {
+pub(crate) struct SkippedCollections {
     /// The key of the latest line with `replace`.
     replaced: Option<String>,
     skipped: BTreeSet<String>,
@@ -16,7 +16,7 @@ pub(super) struct SkippedCollections {
 
 /// How to send one line of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AppendPlan {
+pub(crate) enum AppendPlan {
     /// An earlier line was rejected, so this one is not sent.
     Omit,
     /// This import replaces the key, so it may delete the elements that it has stored there.
@@ -28,7 +28,7 @@ pub(super) enum AppendPlan {
 impl SkippedCollections {
     /// Call this or [`Self::plan`] for each line, in the order of the input. A line that replaces
     /// its key starts a new collection, so the key is no longer skipped.
-    pub(super) fn record_line(&mut self, request: &AppendRequest) {
+    pub(crate) fn record_line(&mut self, request: &AppendRequest) {
         if request.options.replace {
             let key = request.key.as_str();
             self.skipped.remove(key);
@@ -37,7 +37,7 @@ impl SkippedCollections {
     }
 
     /// Records a line, and returns how to send it.
-    pub(super) fn plan(&mut self, request: &AppendRequest) -> AppendPlan {
+    pub(crate) fn plan(&mut self, request: &AppendRequest) -> AppendPlan {
         self.record_line(request);
 
         let key = request.key.as_str();
@@ -50,7 +50,7 @@ impl SkippedCollections {
         }
     }
 
-    pub(super) fn skip(&mut self, request: &AppendRequest) {
+    pub(crate) fn skip(&mut self, request: &AppendRequest) {
         self.skipped.insert(request.key.as_str().to_owned());
     }
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 
 use super::header::{CsvHeader, CsvKind};
 use crate::{
-    import::row_options::RowOptions,
+    import::rows::options::RowOptions,
     table::{RESERVED_PREFIX, csv_escape::unescape, number_reader::NumberReader},
 };
 

@@ -28,9 +28,9 @@ use self::{
 use super::{
     batcher::Batcher,
     input::ImportInput,
-    line_parser::parse_line,
+    lines::parser::parse_line,
     record::{ParsedLine, SourceRecord},
-    row_options::RowOptions,
+    rows::options::RowOptions,
 };
 
 /// The result of reading one row below the header.

@@ -3,7 +3,7 @@
 use kvstore_text::StrayText;
 
 use super::{header::CsvKind, layout::ColumnLayout, row::CsvRow};
-use crate::import::suspect_keys::key_warning;
+use crate::import::rows::suspect_keys::key_warning;
 
 const IGNORED_COLUMNS_WARNING: &str = "had cells in unrecognized columns, which were not kept";
 const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";

@@ -11,8 +11,7 @@ use super::{
 };
 use crate::{
     import::{
-        batcher::Batcher,
-        losses::Occurrences,
+        batcher::{Batcher, losses::Occurrences},
         record::{ParsedLine, SourceRecord},
     },
     text_encoding::strip_bom,

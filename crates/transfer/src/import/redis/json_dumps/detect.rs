@@ -5,7 +5,7 @@ use kvstore_types::CollectionKind;
 
 use super::dumped_key::{parse_item, parse_wrapper};
 use crate::{
-    import::{json_reader::JsonReader, key_display::display_key},
+    import::{json_reader::JsonReader, record::display::display_key},
     json::RawFields,
 };
 

@@ -18,7 +18,7 @@ use super::{
     writer::RedisWriter,
 };
 use crate::{
-    import::{json_reader::JsonReader, line_parser::parse_line, record::ParsedLine},
+    import::{json_reader::JsonReader, lines::parser::parse_line, record::ParsedLine},
     json::on_one_line,
 };
 

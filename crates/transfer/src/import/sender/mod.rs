@@ -1,0 +1,16 @@
+//! Sends the batches of an import to the server.
+//!
+//! `main_loop.rs` starts each batch once `in_flight.rs` allows it, and records the finished ones in
+//! `stored_prefix.rs`. Depending on its content, a batch is sent by `items.rs`, `append.rs` or
+//! `libraries.rs`, which all make their requests through `retrying.rs`.
+
+mod append;
+mod batch_part;
+pub(super) mod error;
+mod in_flight;
+mod items;
+pub(super) mod libraries;
+pub(super) mod main_loop;
+pub(super) mod rejection;
+pub(super) mod retrying;
+mod stored_prefix;
