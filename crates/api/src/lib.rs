@@ -34,6 +34,7 @@ mod signed_url;
 mod slow_requests;
 mod state;
 mod static_files;
+mod time;
 mod urls;
 mod views;
 mod watched_bodies;

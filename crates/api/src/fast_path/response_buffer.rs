@@ -14,9 +14,7 @@ use kvstore_net::ConnectionCloser;
 use kvstore_types::{Entry, Key};
 
 use crate::{
-    request::key,
-    response::Response,
-    serializers::{entry::write_entry, time::http_date_now},
+    request::key, response::Response, serializers::entry::write_entry, time::http_date_now,
 };
 
 /// Longer bodies are left to hyper, which streams them.

@@ -8,10 +8,9 @@ use serde_json::value::RawValue;
 
 use super::{
     json::{self, JsonString},
-    time::parse_time,
     ttl_input::TtlInput,
 };
-use crate::problem::ValidationErrors;
+use crate::{problem::ValidationErrors, time::parse_time};
 
 /// The metadata fields of a request body or batch item.
 #[derive(Default)]

@@ -19,6 +19,5 @@ pub(crate) mod redis_body;
 pub(crate) mod redis_name;
 pub(crate) mod restore_items;
 pub(crate) mod schemas;
-pub(crate) mod time;
 pub(crate) mod ttl_input;
 mod value_input;

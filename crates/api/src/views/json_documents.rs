@@ -13,8 +13,9 @@ use crate::{
         query::Query,
     },
     response::{Response, headers},
-    serializers::{json, time::write_time},
+    serializers::json,
     state::RequestContext,
+    time::write_time,
 };
 
 /// Formats a timestamp for a response.

@@ -9,7 +9,7 @@
 use http::{HeaderMap, HeaderName};
 use kvstore_types::{Revision, Timestamp};
 
-use crate::serializers::time::parse_http_date;
+use crate::time::parse_http_date;
 
 /// The suffixes that Apache, lighttpd, Caddy and Jetty append to an ETag, after one or two hyphens.
 const CODINGS: [&str; 4] = ["gzip", "br", "zstd", "deflate"];

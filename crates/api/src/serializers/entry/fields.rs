@@ -10,7 +10,7 @@ use super::{
     escape::write_escaped,
     value::{JsonValueEncoding, encoding, write_segment},
 };
-use crate::{operation::ELEMENTS, request::key::ENCODED, serializers::time::write_time};
+use crate::{operation::ELEMENTS, request::key::ENCODED, time::write_time};
 
 /// A *paged* collection stores its elements separately, and its entry's value is only a *head* that
 /// starts with these bytes. The JSON of such an entry gets an `elements_url`.

@@ -10,9 +10,9 @@ use crate::{
     serializers::{
         json::{self, JsonString, required_field},
         redis_name::read_redis_name,
-        time::parse_time,
         value_input::ValueInput,
     },
+    time::parse_time,
 };
 
 /// Returns an item and its original Redis name, unless the item has an error.

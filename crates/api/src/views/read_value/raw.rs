@@ -13,7 +13,7 @@ use crate::{
         range::{self, RequestedRange},
     },
     response::{Response, headers},
-    serializers::time::http_date,
+    time::http_date,
 };
 
 const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
