@@ -16,6 +16,7 @@ mod resources;
 mod runtime;
 mod serve;
 mod settings;
+mod systemd;
 mod terminal;
 
 use std::io::Write;

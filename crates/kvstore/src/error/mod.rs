@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use self::fields::ErrorFields;
 pub(crate) use self::{fatal::FatalError, request::RequestError};
-use crate::{exit::Exit, serve::systemd, terminal::escapes::escape_for_terminal};
+use crate::{exit::Exit, systemd, terminal::escapes::escape_for_terminal};
 
 /// Prints a usage error, or the help or version text that was requested.
 pub(crate) fn report_usage(error: &clap::Error) -> Exit {

@@ -13,7 +13,7 @@ use rustix::{
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::serve::systemd::{logs_to_journal, priority};
+use crate::systemd::{logs_to_journal, priority};
 
 /// How long a line waits for a slow reader. After a timeout, further lines are dropped immediately
 /// for as long as stderr remains unwritable.

@@ -19,7 +19,6 @@ mod reload;
 pub(crate) mod shutdown;
 mod socket;
 mod store;
-pub(crate) mod systemd;
 mod telemetry;
 pub(crate) mod tls;
 mod token_file;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use kvstore_objects::{ArchiveLocation, AwsSettings};
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
-use super::{ServerSettings, StorageBackend, unexpanded::value_warning};
+use super::{ServerSettings, StorageBackend, mistakes::warnings::value_warning};
 
 const HOUR_SECONDS: u64 = 3_600;
 const DAY_SECONDS: u64 = 86_400;

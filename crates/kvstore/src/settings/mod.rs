@@ -8,22 +8,16 @@ mod backup;
 mod database;
 mod environment;
 mod file;
-mod file_value;
 mod flags;
 mod listen;
 mod local_server;
 mod log_filter;
+mod mistakes;
 mod nodes;
 mod origin;
-mod path_expansion;
 mod paths;
-mod stray_text;
-mod syntax_errors;
-mod text_values;
 mod tls;
 mod token;
-mod unexpanded;
-mod usage_tips;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -43,11 +37,10 @@ pub(crate) use self::{
     flags::ServerSettings,
     listen::RedisListen,
     local_server::LocalServer,
+    mistakes::{usage_tips::with_shell_syntax_tip, warnings::secret_warning},
     origin::{EffectiveSetting, explain},
     paths::with_path_expansion,
     token::{invisible_character, read_token},
-    unexpanded::secret_warning,
-    usage_tips::with_shell_syntax_tip,
 };
 use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 

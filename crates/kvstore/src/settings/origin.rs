@@ -8,7 +8,8 @@ use figment::value::Dict;
 use serde_json::Value;
 
 use super::{
-    ServerSettings, SettingsArgs, file, paths::with_path_expansion, stray_text::before_next_setting,
+    ServerSettings, SettingsArgs, file, mistakes::stray_text::before_next_setting,
+    paths::with_path_expansion,
 };
 
 /// The placeholder that is shown instead of a secret.

@@ -3,8 +3,9 @@
 use std::io::{self, Write};
 
 use crate::{
-    serve::{banner, database, socket::ListenAddresses, systemd, tls::ServerTls},
+    serve::{banner, database, socket::ListenAddresses, tls::ServerTls},
     settings::{ServerSettings, StorageBackend},
+    systemd,
 };
 
 /// Prints the banner, and tells the log and the service manager that the server is ready.

@@ -1,5 +1,7 @@
 //! Reads the TOML settings file. Each setting accepts the same syntax as its command-line flag.
 
+mod value;
+
 use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
@@ -11,7 +13,8 @@ use figment::{
 use kvstore_text::StrayText;
 use serde_json::Value as RawSetting;
 
-use super::{ServerSettings, file_value::parse_value};
+use self::value::parse_value;
+use super::ServerSettings;
 
 /// Reads the settings from a file. The values are parsed with a clap command, and `expand_paths`
 /// configures how that command handles shell syntax in paths.

@@ -9,7 +9,7 @@ use clap::{
 use figment::value::Value;
 use serde_json::Value as RawSetting;
 
-use super::{ServerSettings, usage_tips::shell_syntax_tip};
+use crate::settings::{ServerSettings, mistakes::usage_tips::shell_syntax_tip};
 
 /// Parses the value of the setting `name`. `command` defines the flags of all settings.
 pub(super) fn parse_value(

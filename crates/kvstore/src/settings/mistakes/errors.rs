@@ -5,13 +5,13 @@ use anyhow::{anyhow, bail};
 use kvstore_text::ShellSyntax;
 
 use super::{
-    ServerSettings,
     stray_text::{SettingMistake, before_next_setting},
     text_values::{SettingText, text_values},
 };
+use crate::settings::ServerSettings;
 
 impl ServerSettings {
-    pub(super) fn check_shell_syntax(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_shell_syntax(&self) -> anyhow::Result<()> {
         // Check the URL only if it starts with shell syntax, because its password may contain any
         // character.
         let database_url = self.database_url.as_deref();
@@ -34,7 +34,7 @@ impl ServerSettings {
     }
 
     /// Adds the probable cause to an error about these settings.
-    pub(super) fn explain_stray_text(&self, mut error: anyhow::Error) -> anyhow::Error {
+    pub(crate) fn explain_stray_text(&self, mut error: anyhow::Error) -> anyhow::Error {
         let settings = text_values(self);
 
         // If a value runs on into other settings, replace the error, which may quote their secrets.

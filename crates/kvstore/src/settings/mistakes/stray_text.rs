@@ -7,11 +7,11 @@
 pub(super) struct SettingMistake {
     /// Completes a sentence about the setting.
     pub(super) description: &'static str,
-    pub(super) advice: &'static str,
+    pub(crate) advice: &'static str,
 }
 
 impl SettingMistake {
-    pub(super) fn find(text: &str) -> Option<Self> {
+    pub(crate) fn find(text: &str) -> Option<Self> {
         let (description, advice) = if before_next_setting(text).is_some() {
             (
                 "runs on into another line or setting",
@@ -34,7 +34,7 @@ impl SettingMistake {
 
 /// If a value runs on into other settings, returns the part before them. The remainder may contain
 /// secrets. For example, an env file with CR line endings can produce `8000\rKVSTORE_TOKEN=abc`.
-pub(super) fn before_next_setting(text: &str) -> Option<&str> {
+pub(crate) fn before_next_setting(text: &str) -> Option<&str> {
     for (offset, separator) in text.trim_end().match_indices(['\r', '\n', ' ', '\t']) {
         let after = text.get(offset + separator.len()..)?;
         let is_lone_carriage_return = separator == "\r" && !after.starts_with('\n');

@@ -3,12 +3,12 @@
 use clap::{Args, Command};
 use serde_json::Value;
 
-use super::ServerSettings;
+use crate::settings::ServerSettings;
 
 /// The value of a setting that is a string or a list of strings.
 pub(super) struct SettingText {
-    pub(super) name: String,
-    pub(super) text: String,
+    pub(crate) name: String,
+    pub(crate) text: String,
     pub(super) is_secret: bool,
 }
 

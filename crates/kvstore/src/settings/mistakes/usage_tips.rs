@@ -17,7 +17,7 @@ pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
 }
 
 /// Describes the shell syntax in the value of a usage error, unless the error already does.
-pub(super) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
+pub(crate) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
     let ContextValue::String(value) = error.get(ContextKind::InvalidValue)? else { return None };
     if let Some(SettingMistake { description, advice }) = SettingMistake::find(value) {
         return Some(format!("the value {description}; {advice}"));

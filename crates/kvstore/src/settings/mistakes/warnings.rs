@@ -1,22 +1,17 @@
-//! Warns about settings that are valid but were probably not meant literally. There are two kinds
-//! of such mistakes:
-//!
-//! - Shell syntax is text that a shell would have expanded or removed, such as `$PORT` or quotes.
-//! - Stray text is left by an env file, a template or an editor. Examples are a trailing comment
-//!   and a placeholder such as `<token>`.
+//! Warns about settings that are valid although they contain shell syntax or stray text.
 
 use std::{fmt::Display, path::Path};
 
 use kvstore_text::ShellSyntax;
 
 use super::{
-    ServerSettings,
     stray_text::SettingMistake,
     text_values::{SettingText, text_values},
 };
+use crate::settings::ServerSettings;
 
 impl ServerSettings {
-    pub(super) fn shell_syntax_warnings(&self) -> Vec<String> {
+    pub(crate) fn shell_syntax_warnings(&self) -> Vec<String> {
         let archive = self.archive_location().ok().flatten();
         let archive_dir = archive.as_ref().and_then(|location| location.directory());
         text_values(self)
@@ -61,7 +56,7 @@ pub(crate) fn secret_warning(name: &str, secret: &str) -> Option<String> {
 }
 
 /// Returns a warning if any part of the value was probably not meant literally.
-pub(super) fn value_warning(name: &str, value: &str) -> Option<String> {
+pub(crate) fn value_warning(name: &str, value: &str) -> Option<String> {
     if let Some(warning) = stray_text_warning(name, value) {
         return Some(warning);
     }

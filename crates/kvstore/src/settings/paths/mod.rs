@@ -1,6 +1,8 @@
 //! Installs the parsers that handle shell syntax in the path arguments of all commands, whether the
 //! paths come from flags, variables or the settings file.
 
+mod expansion;
+
 use std::{any::TypeId, path::PathBuf};
 
 use anyhow::Context;
@@ -10,7 +12,7 @@ use clap::{
 };
 use kvstore_objects::ArchiveLocation;
 
-use super::path_expansion::expand;
+use self::expansion::expand;
 
 /// The settings that are stored as strings because they are not always paths.
 const STRING_PATHS: [&str; 2] = ["archive", "postgres_sslrootcert"];
