@@ -45,13 +45,13 @@ pub(super) fn trust_certificate(server: &ServerSettings, options: &mut ClientOpt
 }
 
 fn readable_ca_file(server: &ServerSettings) -> Option<PathBuf> {
-    server.ca_file.clone().filter(|path| is_readable(path))
+    server.tls.ca_file().filter(|path| is_readable(path)).map(Path::to_owned)
 }
 
 /// Returns the server's certificate file, unless it is a self-signed one that cannot be read.
 fn pinned_certificate(server: &ServerSettings) -> Option<PathBuf> {
     let path = certificate_file(server)?;
-    if server.tls_self_signed && !is_readable(&path) {
+    if server.tls.is_self_signed() && !is_readable(&path) {
         return None;
     }
     Some(path)

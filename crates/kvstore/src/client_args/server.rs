@@ -85,7 +85,7 @@ impl ServerArgs {
             proxy: settings::https_proxy().map(|(url, except)| HttpsProxy::new(&url, &except)),
         };
         if let Some(local) = self.local_server()
-            && local.settings.scheme() == "https"
+            && local.settings.tls.scheme() == "https"
         {
             local_credentials::trust_certificate(&local.settings, &mut options);
         }

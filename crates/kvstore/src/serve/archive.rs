@@ -16,7 +16,7 @@ use crate::{
 
 /// Opens the configured archive, if any, without sending any request.
 pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<ArchiveHandle>> {
-    let Some(location) = settings.archive_location()? else { return Ok(None) };
+    let Some(location) = settings.archive.location()? else { return Ok(None) };
     Ok(Some(open(&location)?))
 }
 
@@ -96,8 +96,8 @@ pub(crate) async fn start(
     }
 
     let options = ArchiverOptions {
-        every: settings.archive_interval(),
-        keep: settings.archive_retention(),
+        every: settings.archive.interval(),
+        keep: settings.archive.retention(),
         check_database: kvstore_embedded::check_database,
         budget: budget.clone(),
         clock: Arc::new(SystemClock::default()),
@@ -109,7 +109,7 @@ pub(crate) async fn start(
 /// directory, so it can block on a hung mount.
 pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
     // An invalid setting is reported by `from_settings`, which the server calls earlier at startup.
-    let Ok(Some(location)) = settings.archive_location() else { return Ok(()) };
+    let Ok(Some(location)) = settings.archive.location() else { return Ok(()) };
     let Some(dir) = location.directory() else { return Ok(()) };
     if !belongs_to_data_dir_or_backup(dir, &settings.data_dir) {
         return Ok(());

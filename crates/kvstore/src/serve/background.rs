@@ -67,7 +67,7 @@ fn spawn_scheduled_backups(
     service: &Service,
     stop: &CancellationToken,
 ) -> Option<JoinHandle<()>> {
-    let schedule = settings.backup_schedule()?;
+    let schedule = settings.backup.schedule(settings.free_space_floor_mb)?;
     let clock = Arc::new(SystemClock::default());
     Some(tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, stop.clone())))
 }

@@ -1,13 +1,11 @@
 //! The startup banner, which shows the server's addresses, its data directory and an example
 //! command.
 
-use std::{
-    fmt::Write as _,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::Path,
-};
+use std::{fmt::Write as _, net::SocketAddr, path::Path};
 
 use kvstore_objects::ArchiveLocation;
+
+use crate::settings::local_client_address;
 
 pub(crate) struct Banner<'a> {
     pub(crate) scheme: &'a str,
@@ -58,17 +56,6 @@ impl Banner<'_> {
         let _ = writeln!(text, "  stop     Ctrl-C");
         text
     }
-}
-
-/// Returns an address at which local clients can reach the listener, by replacing a wildcard
-/// address such as 0.0.0.0 with loopback.
-pub(crate) fn local_client_address(address: SocketAddr) -> SocketAddr {
-    let ip = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    SocketAddr::new(ip, address.port())
 }
 
 fn quoted_absolute_path(file: &Path) -> String {

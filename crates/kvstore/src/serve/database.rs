@@ -4,17 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, MigrationPolicy, PostgresConfig,
-    distribute_postgres, enable_postgres_field_ttls, examine_postgres, migrate_postgres,
-    open_cached, open_postgres, switch_postgres_feed,
+    CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, distribute_postgres,
+    enable_postgres_field_ttls, examine_postgres, migrate_postgres, open_cached, open_postgres,
+    switch_postgres_feed,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
-use crate::{
-    error::FatalError,
-    exit::Exit,
-    settings::{self, ServerSettings},
-};
+use crate::{error::FatalError, exit::Exit, settings::ServerSettings};
 
 /// Opens the PostgreSQL store, with the Redis cache in front of it if one is configured.
 pub(crate) async fn open(
@@ -33,7 +29,7 @@ pub(crate) async fn open(
     // entries, so its wrapper disables the cache on all nodes.
     let cache = CacheConfig {
         budget: budget.clone(),
-        ..settings.cache().unwrap_or_else(CacheConfig::none)
+        ..settings.cache.config().unwrap_or_else(CacheConfig::none)
     };
     Ok(open_cached(store, &cache).map_err(FatalError::from)?)
 }
@@ -78,45 +74,14 @@ pub(crate) async fn examine(settings: &ServerSettings) -> anyhow::Result<(String
 
 /// Builds the connection configuration from the settings.
 pub(crate) fn config(settings: &ServerSettings) -> anyhow::Result<PostgresConfig> {
-    let parsed = match &settings.database_url {
-        Some(url) => PostgresConfig::from_url(url),
-        None => PostgresConfig::from_parts(&database_parts(settings)),
-    };
-    let mut config = parsed.map_err(|error| open_error(settings, &error))?;
-
-    config.connections = settings.database_connections;
-    config.pooling = settings.pooling();
+    let mut config = settings.database.config().map_err(|error| open_error(settings, &error))?;
     config.time_limits = settings.time_limits();
-    config.migrate = match settings.migrate {
-        settings::MigrateSetting::Run => MigrationPolicy::Run,
-        settings::MigrateSetting::Check => MigrationPolicy::Check,
-    };
     Ok(config)
-}
-
-/// Collects the `POSTGRES_*` settings, with a default for each one that is required but not set.
-fn database_parts(settings: &ServerSettings) -> DatabaseParts {
-    let user = settings.postgres_user.clone().unwrap_or_else(|| "postgres".into());
-    DatabaseParts {
-        host: settings.postgres_host.clone().unwrap_or_else(|| "127.0.0.1".into()),
-        port: settings.postgres_port.unwrap_or(5432),
-        database: settings.postgres_db.clone().unwrap_or_else(|| user.clone()),
-        password: settings.postgres_password.clone(),
-        sslmode: settings.postgres_sslmode.clone(),
-        sslrootcert: settings.postgres_sslrootcert.clone(),
-        user,
-    }
 }
 
 /// Converts a database error to a fatal error that names the relevant settings.
 fn open_error(settings: &ServerSettings, error: &OpenError) -> FatalError {
-    let setting_names = match settings.database_url {
-        Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
-        None => {
-            "POSTGRES_HOST and the related variables, including POSTGRES_SSLMODE and \
-             POSTGRES_SSLROOTCERT"
-        }
-    };
+    let setting_names = settings.database.setting_names();
 
     // The reason may end with an SQL statement, whose semicolon would be doubled below.
     let text = error.to_string();

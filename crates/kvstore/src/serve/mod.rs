@@ -7,7 +7,7 @@
 pub(crate) mod app;
 pub(crate) mod archive;
 mod background;
-pub(crate) mod banner;
+mod banner;
 mod cluster;
 pub(crate) mod database;
 mod hangup;

@@ -6,8 +6,10 @@ use kvstore_api::{ApiOptions, ConnectionLimit, ServeOptions};
 use kvstore_service::{CollectionSettings, ServiceLimits};
 use kvstore_storage::MemoryPlan;
 
-use super::banner;
-use crate::{resources, settings::ServerSettings};
+use crate::{
+    resources,
+    settings::{ServerSettings, local_client_address},
+};
 
 pub(super) fn serve_options(settings: &ServerSettings) -> ServeOptions {
     let max_connections = resources::connections_max(settings.max_connections)
@@ -51,13 +53,13 @@ pub(super) fn api_options(
     render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
 ) -> ApiOptions {
     let node_url = settings.node_url.clone().unwrap_or_else(|| {
-        format!("{}://{}/kv-store/v1", settings.scheme(), banner::local_client_address(address))
+        format!("{}://{}/kv-store/v1", settings.tls.scheme(), local_client_address(address))
     });
 
     ApiOptions {
         allowed_hosts: settings.allowed_hosts.clone(),
         listen: address,
-        redis_uses_tls: settings.scheme() == "https",
+        redis_uses_tls: settings.tls.scheme() == "https",
         accepts_calls: !settings.disable_calls,
         cors_origins: settings.cors_origins.clone(),
         node_url,

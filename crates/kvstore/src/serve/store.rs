@@ -50,7 +50,7 @@ async fn open_data_dir(
             bytes: settings.changes_kept_mb << 20,
             age: Duration::from_secs(settings.changes_kept_hours * 3_600),
         },
-        archive_retention_bytes: settings.archive_location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
+        archive_retention_bytes: settings.archive.location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
         time_limits: settings.time_limits(),
         ..EmbeddedConfig::new(&settings.data_dir)
     };

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, fmt, path::Path};
 
 use anyhow::{Context, ensure};
-use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use figment::{
     Figment,
     providers::Serialized,
@@ -126,10 +126,21 @@ impl FromArgMatches for SettingsArgs {
 
 impl Args for SettingsArgs {
     fn augment_args(command: Command) -> Command {
-        ServerSettings::augment_args(command)
+        add_as_group(command, ServerSettings::augment_args)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        ServerSettings::augment_args_for_update(command)
+        add_as_group(command, ServerSettings::augment_args_for_update)
     }
+}
+
+/// Adds the flags of all settings to a command as one argument group, whose members some usage
+/// errors list. clap cannot derive that group for a struct with flattened fields.
+fn add_as_group(command: Command, add_flags: fn(Command) -> Command) -> Command {
+    let earlier_count = command.get_arguments().count();
+    let command = add_flags(command);
+
+    let flags = command.get_arguments().skip(earlier_count).map(|flag| flag.get_id().clone());
+    let group = ArgGroup::new("ServerSettings").multiple(true).args(flags);
+    command.group(group)
 }

@@ -1,18 +1,43 @@
-//! Parses and validates the settings for scheduled backups.
+//! The settings for scheduled backups.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{bail, ensure};
+use clap::Args;
 use kvstore_service::BackupSchedule;
 use kvstore_types::limits::{BACKUP_EVERY_SECONDS_DEFAULT, BACKUPS_KEPT_DEFAULT};
+use serde::{Deserialize, Serialize};
 
-use super::{ServerSettings, StorageBackend};
+use super::{StorageBackend, flags::BACKUP};
+use crate::duration::parse_seconds;
 
 const YEAR_SECONDS: u64 = 366 * 86_400;
 
-impl ServerSettings {
+/// Where and how often the server creates backups, and how many it keeps.
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[group(skip)]
+pub(crate) struct BackupSettings {
+    /// Existing directory for scheduled backups, preferably on another disk
+    ///
+    /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
+    /// as in `kvstore-20261222T044546Z-0a35aadf`. The server keeps the newest `--backup-keep`
+    /// backups and deletes the rest. To protect a backup from deletion, rename it. The schedule
+    /// survives restarts, and failed backups are retried.
+    #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
+    backup_dir: Option<PathBuf>,
+
+    /// Interval between scheduled backups, in seconds or with the unit m, h, d or w [default: 1d]
+    #[arg(long, env = "KVSTORE_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
+    backup_every: Option<u64>,
+
+    /// Number of scheduled backups to keep [default: 7]
+    #[arg(long, env = "KVSTORE_BACKUP_KEEP", value_name = "N", help_heading = BACKUP)]
+    backup_keep: Option<usize>,
+}
+
+impl BackupSettings {
     /// Returns the backup schedule, or `None` if scheduled backups are disabled.
-    pub(crate) fn backup_schedule(&self) -> Option<BackupSchedule> {
+    pub(crate) fn schedule(&self, free_space_floor_mb: u64) -> Option<BackupSchedule> {
         Some(BackupSchedule {
             check_database: kvstore_embedded::check_database,
             dir: self.backup_dir.clone()?,
@@ -20,11 +45,11 @@ impl ServerSettings {
                 self.backup_every.unwrap_or(BACKUP_EVERY_SECONDS_DEFAULT),
             ),
             keep: self.backup_keep.unwrap_or(BACKUPS_KEPT_DEFAULT),
-            free_space_floor_bytes: self.free_space_floor_mb << 20,
+            free_space_floor_bytes: free_space_floor_mb << 20,
         })
     }
 
-    pub(super) fn check_backups(&self) -> anyhow::Result<()> {
+    pub(super) fn check(&self, storage: StorageBackend) -> anyhow::Result<()> {
         let given = [
             ("backup_dir", self.backup_dir.is_some()),
             ("backup_every", self.backup_every.is_some()),
@@ -34,7 +59,7 @@ impl ServerSettings {
             return Ok(());
         };
 
-        match self.storage {
+        match storage {
             StorageBackend::Embedded => {}
             StorageBackend::Postgres => bail!(
                 "{name} is not supported with --storage postgres, because the database manages \

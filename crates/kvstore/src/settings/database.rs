@@ -1,32 +1,152 @@
-//! Validates the PostgreSQL settings and checks that they are consistent with each other.
+//! The PostgreSQL settings, which must be consistent with each other.
 
 use anyhow::{bail, ensure};
-use kvstore_postgres::PoolingMode;
+use clap::{Args, ValueEnum};
+use kvstore_postgres::{DatabaseParts, MigrationPolicy, PoolingMode, PostgresConfig};
+use kvstore_storage::OpenError;
+use kvstore_types::limits;
+use serde::{Deserialize, Serialize};
 
-use super::{ServerSettings, StorageBackend};
+use super::{StorageBackend, flags::POSTGRES};
 
-impl ServerSettings {
-    /// Returns the names of the `POSTGRES_*` settings that are set.
-    fn postgres_settings_present(&self) -> Vec<&'static str> {
+/// Which database the server uses, and how it connects.
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[group(skip)]
+pub(crate) struct DatabaseSettings {
+    /// PostgreSQL connection URL
+    ///
+    /// The syntax is
+    /// `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*`
+    /// settings.
+    ///
+    /// If the URL lists several hosts (`postgres://db1,db2/kvstore`), the node looks for one that
+    /// accepts writes. It tries its most recently used host first, and then the others in order. It
+    /// never uses a standby. Each attempt may take 5 seconds, or the URL's `connect_timeout`.
+    #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
+    database_url: Option<String>,
+
+    /// Maximum number of database connections from this node
+    ///
+    /// The node closes connections that are unused for a minute. If PostgreSQL's `max_connections`
+    /// or the role's `CONNECTION LIMIT` is lower than this setting, requests wait until an existing
+    /// connection is free. `kvstore doctor` compares these limits.
+    #[arg(long, env = "KVSTORE_DATABASE_CONNECTIONS", value_name = "N", default_value_t = limits::DATABASE_CONNECTIONS_MAX_DEFAULT)]
+    #[arg(help_heading = POSTGRES)]
+    database_connections: usize,
+
+    /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
+    ///
+    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. A
+    /// single-statement read has no database timeout in this mode, so the node cancels the read if
+    /// it is slow.
+    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
+    #[arg(help_heading = POSTGRES)]
+    database_pooling: String,
+
+    /// Whether to migrate the schema at startup
+    ///
+    /// `run` creates missing tables. With `check`, the server does not start until you have run
+    /// `kvstore migrate`.
+    #[arg(long, env = "KVSTORE_MIGRATE", value_name = "MODE", default_value = "run", help_heading = POSTGRES)]
+    migrate: MigrateSetting,
+
+    /// PostgreSQL host [default: 127.0.0.1]
+    #[arg(long, env = "POSTGRES_HOST", value_name = "HOST", help_heading = POSTGRES)]
+    postgres_host: Option<String>,
+
+    /// PostgreSQL port [default: 5432]
+    #[arg(long, env = "POSTGRES_PORT", value_name = "PORT", help_heading = POSTGRES)]
+    postgres_port: Option<u16>,
+
+    /// PostgreSQL role [default: postgres]
+    #[arg(long, env = "POSTGRES_USER", value_name = "ROLE", help_heading = POSTGRES)]
+    postgres_user: Option<String>,
+
+    /// PostgreSQL password
+    ///
+    /// Prefer the environment variable, because other local users can see flags.
+    #[arg(long, env = "POSTGRES_PASSWORD", hide_env_values = true, value_name = "PASSWORD", help_heading = POSTGRES)]
+    postgres_password: Option<String>,
+
+    /// PostgreSQL database [default: the role name]
+    #[arg(long, env = "POSTGRES_DB", value_name = "NAME", help_heading = POSTGRES)]
+    postgres_db: Option<String>,
+
+    /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default:
+    /// prefer]
+    ///
+    /// If `--postgres-sslrootcert` is set, the default is verify-full. Unix sockets never use TLS.
+    #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
+    postgres_sslmode: Option<String>,
+
+    /// PEM file with the CA certificates for PostgreSQL, or `system`
+    ///
+    /// `system` selects the system's CA certificates and requires verify-full. If this setting is
+    /// unset, verify-ca and verify-full use the system's CA certificates.
+    #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE", help_heading = POSTGRES)]
+    postgres_sslrootcert: Option<String>,
+}
+
+/// Whether the server migrates the PostgreSQL schema at startup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum MigrateSetting {
+    Run,
+    Check,
+}
+
+impl DatabaseSettings {
+    /// Builds the connection configuration.
+    pub(crate) fn config(&self) -> Result<PostgresConfig, OpenError> {
+        let mut config = match &self.database_url {
+            Some(url) => PostgresConfig::from_url(url)?,
+            None => PostgresConfig::from_parts(&self.parts())?,
+        };
+
+        config.connections = self.database_connections;
+        config.pooling = self.database_pooling.parse().unwrap_or_default();
+        config.migrate = match self.migrate {
+            MigrateSetting::Run => MigrationPolicy::Run,
+            MigrateSetting::Check => MigrationPolicy::Check,
+        };
+        Ok(config)
+    }
+
+    pub(crate) const fn connections_max(&self) -> usize {
+        self.database_connections
+    }
+
+    pub(crate) const fn migrate(&self) -> MigrateSetting {
+        self.migrate
+    }
+
+    /// Names the settings that specify the database, for an error message.
+    pub(crate) const fn setting_names(&self) -> &'static str {
+        match self.database_url {
+            Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
+            None => {
+                "POSTGRES_HOST and the related variables, including POSTGRES_SSLMODE and \
+                 POSTGRES_SSLROOTCERT"
+            }
+        }
+    }
+
+    /// Returns the name and value of each setting in which shell syntax is always an error.
+    pub(super) fn literal_values(&self) -> [(&'static str, Option<&str>); 4] {
+        // Check the URL only if it starts with shell syntax, because its password may contain any
+        // character.
+        let database_url = self.database_url.as_deref();
+        let unusable_url = database_url.filter(|url| url.starts_with(['"', '\'', '$', '%', '`']));
+
         [
-            ("POSTGRES_HOST", self.postgres_host.is_some()),
-            ("POSTGRES_PORT", self.postgres_port.is_some()),
-            ("POSTGRES_USER", self.postgres_user.is_some()),
-            ("POSTGRES_PASSWORD", self.postgres_password.is_some()),
-            ("POSTGRES_DB", self.postgres_db.is_some()),
-            ("POSTGRES_SSLMODE", self.postgres_sslmode.is_some()),
-            ("POSTGRES_SSLROOTCERT", self.postgres_sslrootcert.is_some()),
+            ("database_url", unusable_url),
+            ("database_pooling", Some(&*self.database_pooling)),
+            ("postgres_host", self.postgres_host.as_deref()),
+            ("postgres_sslmode", self.postgres_sslmode.as_deref()),
         ]
-        .into_iter()
-        .filter_map(|(name, is_given)| is_given.then_some(name))
-        .collect()
     }
 
-    pub(crate) fn pooling(&self) -> PoolingMode {
-        self.database_pooling.parse().unwrap_or_default()
-    }
-
-    pub(super) fn check_database(&self) -> anyhow::Result<()> {
+    pub(super) fn check(&self, storage: StorageBackend) -> anyhow::Result<()> {
         ensure!(
             self.database_connections >= 2,
             "database_connections is {}; it must be at least 2",
@@ -39,7 +159,7 @@ impl ServerSettings {
             self.database_pooling
         );
 
-        match self.storage {
+        match storage {
             StorageBackend::Embedded => self.check_no_database_is_set(),
             StorageBackend::Postgres => self.check_database_is_set_once(),
         }
@@ -77,5 +197,35 @@ impl ServerSettings {
              (--database-url), or POSTGRES_HOST and the related variables"
         );
         Ok(())
+    }
+
+    /// Returns the names of the `POSTGRES_*` settings that are set.
+    fn postgres_settings_present(&self) -> Vec<&'static str> {
+        [
+            ("POSTGRES_HOST", self.postgres_host.is_some()),
+            ("POSTGRES_PORT", self.postgres_port.is_some()),
+            ("POSTGRES_USER", self.postgres_user.is_some()),
+            ("POSTGRES_PASSWORD", self.postgres_password.is_some()),
+            ("POSTGRES_DB", self.postgres_db.is_some()),
+            ("POSTGRES_SSLMODE", self.postgres_sslmode.is_some()),
+            ("POSTGRES_SSLROOTCERT", self.postgres_sslrootcert.is_some()),
+        ]
+        .into_iter()
+        .filter_map(|(name, is_given)| is_given.then_some(name))
+        .collect()
+    }
+
+    /// Collects the `POSTGRES_*` settings, with a default for each one that is required but not set.
+    fn parts(&self) -> DatabaseParts {
+        let user = self.postgres_user.clone().unwrap_or_else(|| "postgres".into());
+        DatabaseParts {
+            host: self.postgres_host.clone().unwrap_or_else(|| "127.0.0.1".into()),
+            port: self.postgres_port.unwrap_or(5432),
+            database: self.postgres_db.clone().unwrap_or_else(|| user.clone()),
+            password: self.postgres_password.clone(),
+            sslmode: self.postgres_sslmode.clone(),
+            sslrootcert: self.postgres_sslrootcert.clone(),
+            user,
+        }
     }
 }

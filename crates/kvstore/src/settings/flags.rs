@@ -1,35 +1,40 @@
 //! Defines the server settings. `kvstore config` prints them in the order of the fields, while
 //! `--help` groups them by heading.
+//!
+//! The settings of some features are types of their own, each in the file that validates them. They
+//! are flattened, so their flags and their names in the settings file have no prefix.
 
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
-use kvstore_postgres::PoolingMode;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
-use kvstore_storage::TimeLimits;
-
 use super::{
-    MigrateSetting, StorageBackend,
+    StorageBackend,
+    archive::ArchiveSettings,
+    backup::BackupSettings,
+    cache::CacheSettings,
+    database::DatabaseSettings,
     listen::{RedisListen, parse_listen, parse_redis_listen},
     parse_mib,
+    tls::TlsSettings,
 };
-use crate::duration::parse_seconds;
 
 const GENERAL: &str = "General settings";
 const NETWORK: &str = "Network";
-const CACHE: &str = "Redis cache";
-const POSTGRES: &str = "PostgreSQL";
-const TLS: &str = "TLS";
+pub(super) const CACHE: &str = "Redis cache";
+pub(super) const POSTGRES: &str = "PostgreSQL";
+pub(super) const TLS: &str = "TLS";
 const CLUSTER: &str = "Cluster";
 const LIMITS: &str = "Limits and retention";
-const BACKUP: &str = "Backups and archiving";
+pub(super) const BACKUP: &str = "Backups and archiving";
 const ACCESS: &str = "Access control";
 
 /// The server settings. Each field defines a flag, an environment variable, a name in the settings
 /// file, a default and a help text.
 #[derive(Clone, Args, Serialize, Deserialize)]
+#[group(skip)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ServerSettings {
     /// TOML file with settings
@@ -70,121 +75,17 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_STORAGE", value_name = "NAME", default_value = "embedded", help_heading = GENERAL)]
     pub(crate) storage: StorageBackend,
 
-    /// Redis server to use as a cache in front of PostgreSQL
-    ///
-    /// The syntax is `redis://[user:password@]host:port[/database]`, or `rediss://` for TLS.
-    /// Embedded storage ignores this setting. To serve the Redis protocol, use `--redis-listen`.
-    #[arg(long, env = "REDIS_URL", hide_env_values = true, value_name = "URL", help_heading = CACHE)]
-    pub(super) redis_url: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) cache: CacheSettings,
 
-    /// PEM file with the CA certificates for `rediss://` [default: the system's CA certificates]
-    #[arg(long, env = "KVSTORE_REDIS_CA_FILE", value_name = "FILE", help_heading = CACHE)]
-    pub(super) redis_ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) database: DatabaseSettings,
 
-    /// Obsolete cache mode, which is accepted for compatibility and ignored
-    #[arg(long, env = "KVSTORE_CACHE", value_name = "MODE", hide = true, help_heading = CACHE)]
-    pub(super) cache: Option<String>,
-
-    /// PostgreSQL connection URL
-    ///
-    /// The syntax is
-    /// `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*`
-    /// settings.
-    ///
-    /// If the URL lists several hosts (`postgres://db1,db2/kvstore`), the node looks for one that
-    /// accepts writes. It tries its most recently used host first, and then the others in order. It
-    /// never uses a standby. Each attempt may take 5 seconds, or the URL's `connect_timeout`.
-    #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
-    pub(crate) database_url: Option<String>,
-
-    /// Maximum number of database connections from this node
-    ///
-    /// The node closes connections that are unused for a minute. If PostgreSQL's `max_connections`
-    /// or the role's `CONNECTION LIMIT` is lower than this setting, requests wait until an existing
-    /// connection is free. `kvstore doctor` compares these limits.
-    #[arg(long, env = "KVSTORE_DATABASE_CONNECTIONS", value_name = "N", default_value_t = limits::DATABASE_CONNECTIONS_MAX_DEFAULT)]
-    #[arg(help_heading = POSTGRES)]
-    pub(crate) database_connections: usize,
-
-    /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
-    ///
-    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. A
-    /// single-statement read has no database timeout in this mode, so the node cancels the read if
-    /// it is slow.
-    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
-    #[arg(help_heading = POSTGRES)]
-    pub(super) database_pooling: String,
-
-    /// Whether to migrate the schema at startup
-    ///
-    /// `run` creates missing tables. With `check`, the server does not start until you have run
-    /// `kvstore migrate`.
-    #[arg(long, env = "KVSTORE_MIGRATE", value_name = "MODE", default_value = "run", help_heading = POSTGRES)]
-    pub(crate) migrate: MigrateSetting,
-
-    /// PostgreSQL host [default: 127.0.0.1]
-    #[arg(long, env = "POSTGRES_HOST", value_name = "HOST", help_heading = POSTGRES)]
-    pub(crate) postgres_host: Option<String>,
-
-    /// PostgreSQL port [default: 5432]
-    #[arg(long, env = "POSTGRES_PORT", value_name = "PORT", help_heading = POSTGRES)]
-    pub(crate) postgres_port: Option<u16>,
-
-    /// PostgreSQL role [default: postgres]
-    #[arg(long, env = "POSTGRES_USER", value_name = "ROLE", help_heading = POSTGRES)]
-    pub(crate) postgres_user: Option<String>,
-
-    /// PostgreSQL password
-    ///
-    /// Prefer the environment variable, because other local users can see flags.
-    #[arg(long, env = "POSTGRES_PASSWORD", hide_env_values = true, value_name = "PASSWORD", help_heading = POSTGRES)]
-    pub(crate) postgres_password: Option<String>,
-
-    /// PostgreSQL database [default: the role name]
-    #[arg(long, env = "POSTGRES_DB", value_name = "NAME", help_heading = POSTGRES)]
-    pub(crate) postgres_db: Option<String>,
-
-    /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default:
-    /// prefer]
-    ///
-    /// If `--postgres-sslrootcert` is set, the default is verify-full. Unix sockets never use TLS.
-    #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
-    pub(crate) postgres_sslmode: Option<String>,
-
-    /// PEM file with the CA certificates for PostgreSQL, or `system`
-    ///
-    /// `system` selects the system's CA certificates and requires verify-full. If this setting is
-    /// unset, verify-ca and verify-full use the system's CA certificates.
-    #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE", help_heading = POSTGRES)]
-    pub(crate) postgres_sslrootcert: Option<String>,
-
-    /// Enable HTTPS with this PEM certificate file
-    ///
-    /// The file contains the server certificate followed by any intermediate certificates. The
-    /// server reloads it when it changes.
-    #[arg(long, env = "KVSTORE_TLS_CERT", value_name = "FILE", help_heading = TLS)]
-    pub(crate) tls_cert: Option<PathBuf>,
-
-    /// PEM file with the private key for `--tls-cert`
-    ///
-    /// The key must be an unencrypted RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key.
-    #[arg(long, env = "KVSTORE_TLS_KEY", value_name = "FILE", help_heading = TLS)]
-    pub(super) tls_key: Option<PathBuf>,
-
-    /// Enable HTTPS for testing, with a self-signed certificate created in the data directory
-    ///
-    /// The certificate, `tls/cert.pem`, is valid for `localhost`, the listen address and the host
-    /// name. The server reuses the certificate across restarts, and replaces it at startup if it
-    /// expires within a month. Delete `tls/` if the host name changes.
-    #[arg(long, help_heading = TLS)]
-    pub(crate) tls_self_signed: bool,
-
-    /// PEM file with the certificates to trust when connecting to other nodes [default: the
-    /// system's CA certificates]
-    ///
-    /// The server also verifies its own certificate against this file.
-    #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = TLS)]
-    pub(crate) ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) tls: TlsSettings,
 
     /// Addresses of all cluster nodes, including this one
     ///
@@ -315,53 +216,13 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_MUTANT", hide = true, help_heading = GENERAL)]
     pub(crate) mutant: Option<String>,
 
-    /// Existing directory for scheduled backups, preferably on another disk
-    ///
-    /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
-    /// as in `kvstore-20261222T044546Z-0a35aadf`. The server keeps the newest `--backup-keep`
-    /// backups and deletes the rest. To protect a backup from deletion, rename it. The schedule
-    /// survives restarts, and failed backups are retried.
-    #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
-    pub(super) backup_dir: Option<PathBuf>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) backup: BackupSettings,
 
-    /// Interval between scheduled backups, in seconds or with the unit m, h, d or w [default: 1d]
-    #[arg(long, env = "KVSTORE_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
-    pub(super) backup_every: Option<u64>,
-
-    /// Number of scheduled backups to keep [default: 7]
-    #[arg(long, env = "KVSTORE_BACKUP_KEEP", value_name = "N", help_heading = BACKUP)]
-    pub(super) backup_keep: Option<usize>,
-
-    /// Archive continuously to `s3://BUCKET/PATH` or an existing directory
-    ///
-    /// Archiving requires embedded storage. Each store needs a separate location, and all nodes of
-    /// one cluster must use the same location.
-    #[arg(long, env = "KVSTORE_ARCHIVE", value_name = "LOCATION", help_heading = BACKUP)]
-    pub(super) archive: Option<String>,
-
-    /// Maximum time that the archive may lag behind the store, up to 1d [default: 10s]
-    ///
-    /// Use the unit s, m, h or d. A number without a unit means seconds.
-    ///
-    /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
-    /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
-    /// next write immediately.
-    ///
-    /// After startup or a leader change, the lag can be longer, because the server must first list
-    /// the objects in the archive, which takes one request per 1,000 objects. On a new leader, the
-    /// lag in the health field `archive.behind_seconds` is an estimate until this listing finishes.
-    #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
-    pub(super) archive_every: Option<u64>,
-
-    /// How far back you can restore from the archive, at least 1h [default: the value recorded in
-    /// the archive, or 7d]
-    ///
-    /// Use the unit s, m, h, d or w. A number without a unit means seconds. An archive consists of
-    /// periodic snapshots of all data and the log between them. The server keeps the newest
-    /// snapshot that is older than `--archive-keep`, and all later snapshots and log records. It
-    /// always keeps at least two snapshots, and deletes only objects that kvstore wrote.
-    #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
-    pub(super) archive_keep: Option<u64>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) archive: ArchiveSettings,
 
     /// How long shutdown waits for in-flight requests, in milliseconds
     ///
@@ -437,10 +298,4 @@ pub(crate) struct ServerSettings {
     /// warn.
     #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info", help_heading = GENERAL)]
     pub(crate) log: String,
-}
-
-impl ServerSettings {
-    pub(crate) fn time_limits(&self) -> &'static TimeLimits {
-        if self.time_limits == "long" { TimeLimits::LONG } else { TimeLimits::PRODUCTION }
-    }
 }

@@ -1,6 +1,6 @@
-//! Parses the addresses of the HTTP and Redis listeners.
+//! Parses and interprets the addresses of the HTTP and Redis listeners.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +68,17 @@ pub(super) fn parse_redis_listen(text: &str) -> Result<RedisListen, &'static str
     } else {
         Ok(RedisListen::Address(address))
     }
+}
+
+/// Returns an address at which local clients can reach the listener, by replacing a wildcard
+/// address such as 0.0.0.0 with loopback.
+pub(crate) fn local_client_address(address: SocketAddr) -> SocketAddr {
+    let ip = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(ip, address.port())
 }
 
 /// Returns whether two listeners would need the same port on the same interface.

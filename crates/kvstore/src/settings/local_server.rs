@@ -7,9 +7,8 @@ use clap::{Args, Command, FromArgMatches};
 
 use super::{
     ServerSettings, args::SettingsArgs, environment::without_ignored_variable,
-    paths::with_lenient_path_expansion,
+    listen::local_client_address, paths::with_lenient_path_expansion,
 };
-use crate::serve::banner::local_client_address;
 
 /// The variables that show that the environment configures a server, and their settings.
 const SERVER_VARIABLES: [(&str, &str); 5] = [
@@ -55,7 +54,7 @@ impl LocalServer {
             return None;
         }
 
-        let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
+        let url = format!("{}://{}", settings.tls.scheme(), local_client_address(settings.listen));
         Some(Self { url, settings })
     }
 }

@@ -5,6 +5,7 @@
 mod archive;
 mod args;
 mod backup;
+mod cache;
 mod database;
 mod environment;
 mod file;
@@ -24,18 +25,19 @@ use std::net::SocketAddr;
 
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
-use kvstore_postgres::CacheConfig;
+use kvstore_storage::TimeLimits;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     archive::aws_settings,
     args::SettingsArgs,
+    database::MigrateSetting,
     environment::{
         find_unknown_variables, https_proxy, journal_stream, notify_socket,
         without_ignored_variable,
     },
     flags::ServerSettings,
-    listen::RedisListen,
+    listen::{RedisListen, local_client_address},
     local_server::LocalServer,
     mistakes::{usage_tips::with_shell_syntax_tip, warnings::secret_warning},
     origin::{EffectiveSetting, explain},
@@ -57,22 +59,7 @@ pub(crate) enum StorageBackend {
     Postgres,
 }
 
-/// Whether the server migrates the PostgreSQL schema at startup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum MigrateSetting {
-    Run,
-    Check,
-}
-
 impl ServerSettings {
-    /// Returns the Redis cache configuration, if there is one. An empty URL disables the cache,
-    /// because that is a common way to unset a variable.
-    pub(crate) fn cache(&self) -> Option<CacheConfig> {
-        let url = self.redis_url.as_ref().filter(|url| !url.is_empty())?;
-        Some(CacheConfig { ca_file: self.redis_ca_file.clone(), ..CacheConfig::new(url) })
-    }
-
     /// Returns the address of the Redis listener, if there is one.
     pub(crate) fn redis_address(&self) -> Option<SocketAddr> {
         self.redis_listen.map(|redis| redis.address(self.listen))
@@ -86,6 +73,10 @@ impl ServerSettings {
 
     pub(crate) fn connections_allowed_by_memory(&self) -> usize {
         usize::try_from(self.memory_mb).unwrap_or(usize::MAX).saturating_mul(CONNECTIONS_PER_MB_MAX)
+    }
+
+    pub(crate) fn time_limits(&self) -> &'static TimeLimits {
+        if self.time_limits == "long" { TimeLimits::LONG } else { TimeLimits::PRODUCTION }
     }
 
     /// Applies `--port` to the listen address, and converts CORS origins to the format that
@@ -102,13 +93,13 @@ impl ServerSettings {
 
     /// Validates the settings.
     fn check(&self) -> anyhow::Result<()> {
-        self.check_database()?;
-        self.check_tls()?;
+        self.database.check(self.storage)?;
+        self.tls.check()?;
         // These two methods validate the list of nodes. Their results are not needed here.
         self.other_nodes()?;
         self.cluster_node_urls()?;
-        self.check_backups()?;
-        self.check_archive()?;
+        self.backup.check(self.storage)?;
+        self.archive.check(self.storage)?;
         self.check_memory_budget()?;
         self.check_request_limits()?;
         self.check_disk_limits()?;

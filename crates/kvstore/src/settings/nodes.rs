@@ -1,5 +1,7 @@
 //! Parses `REPLICA_NODES`, which is a comma-separated list or a JSON array of nodes.
 
+use std::path::Path;
+
 use anyhow::{Context, ensure};
 use kvstore_client::{Client, ClientError, ClientOptions};
 use serde::Deserialize;
@@ -108,7 +110,10 @@ impl ServerSettings {
 
     /// Returns the client options for connecting to other nodes.
     pub(crate) fn client_options(&self) -> ClientOptions {
-        ClientOptions { ca_file: self.ca_file.clone(), ..ClientOptions::default() }
+        ClientOptions {
+            ca_file: self.tls.ca_file().map(Path::to_owned),
+            ..ClientOptions::default()
+        }
     }
 
     /// Creates a client for this node, if `--node-url` is set and valid.
@@ -118,8 +123,11 @@ impl ServerSettings {
 
     /// Creates a client for another node. A URL without a scheme uses this node's scheme.
     fn client(&self, url: &str) -> Result<Client, ClientError> {
-        let url =
-            if url.contains("://") { url.to_owned() } else { format!("{}://{url}", self.scheme()) };
+        let url = if url.contains("://") {
+            url.to_owned()
+        } else {
+            format!("{}://{url}", self.tls.scheme())
+        };
         Client::with_options(&url, &self.client_options())
     }
 

@@ -5,7 +5,10 @@ use std::net::Ipv4Addr;
 
 use kvstore_types::limits::{CONNECTIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 
-use super::{ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen};
+use super::{
+    ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen,
+    mistakes::warnings::mistake_warnings,
+};
 use crate::{
     memory_limit::{MemoryLimit, budget_advice, recommended_budget_max},
     processor,
@@ -14,23 +17,15 @@ use crate::{
 impl ServerSettings {
     /// Returns one message for each doubtful setting. The messages contain no secrets.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.shell_syntax_warnings();
-        let archive = self.archive_location().ok().flatten();
+        let mut warnings = mistake_warnings(self);
+        let archive = self.archive.location().ok().flatten();
         let archives_to_bucket = archive.is_some_and(|archive| archive.directory().is_none());
         if archives_to_bucket {
             warnings.extend(aws_variable_warnings());
         }
 
         warnings.extend(self.redis_listen_warning());
-        warnings.extend(self.cache_warning().map(str::to_owned));
-        // The field `cache` is the obsolete cache mode, which is unrelated to the method `cache`.
-        if self.cache.is_some() {
-            warnings.push(
-                "ignoring the cache mode setting because only one mode exists, which earlier \
-                 versions called `fenced`; remove the setting"
-                    .to_owned(),
-            );
-        }
+        warnings.extend(self.cache.warnings(self.storage));
 
         warnings.extend(self.unreachable_limit_warnings());
         if matches!(self.storage, StorageBackend::Embedded) {
@@ -68,29 +63,6 @@ impl ServerSettings {
              listens on {http}; use `--redis-listen {port}` to listen on {http} too, or \
              `--redis-listen 127.0.0.1:{port}` to keep the port local"
         ))
-    }
-
-    fn cache_warning(&self) -> Option<&'static str> {
-        let url = self.redis_url.as_deref().unwrap_or_default();
-        let is_embedded = match self.storage {
-            StorageBackend::Embedded => true,
-            StorageBackend::Postgres => false,
-        };
-
-        if is_embedded && !url.is_empty() {
-            return Some(
-                "ignoring REDIS_URL, which names a Redis server to use as a cache in front of \
-                 PostgreSQL; to serve the Redis protocol, use --redis-listen, and to copy data \
-                 from Redis, use `kvstore import --from-redis`",
-            );
-        }
-        if self.redis_ca_file.is_some() && !url.starts_with("rediss://") {
-            return Some(
-                "ignoring redis_ca_file because REDIS_URL does not start with rediss://; to \
-                 enable TLS on this server's own Redis port, use --tls-cert",
-            );
-        }
-        None
     }
 
     /// Reports limits that the operator changed but that the memory budget overrides.

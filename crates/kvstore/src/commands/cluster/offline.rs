@@ -11,8 +11,7 @@ use kvstore_text::escape;
 use crate::{
     error::FatalError,
     exit::Exit,
-    serve::banner::local_client_address,
-    settings::{ServerSettings, SettingsArgs},
+    settings::{ServerSettings, SettingsArgs, local_client_address},
 };
 
 pub(super) fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
@@ -37,7 +36,7 @@ pub(super) fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
 
 /// Fails for a wildcard address such as 0.0.0.0, which other nodes cannot connect to.
 fn url_from_listen_address(settings: &ServerSettings) -> anyhow::Result<String> {
-    let scheme = settings.scheme();
+    let scheme = settings.tls.scheme();
     if settings.listen.ip().is_unspecified() {
         bail!(
             "specify the URL at which other nodes can reach this node: --node-url \

@@ -25,7 +25,7 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
     let Some(address) = exposed else {
         return Diagnosis::ok(CHECK, "listening on loopback with authentication");
     };
-    if settings.scheme() == "https" {
+    if settings.tls.scheme() == "https" {
         return Diagnosis::ok(CHECK, format!("listening on {address} with authentication and TLS"));
     }
 

@@ -16,7 +16,7 @@ const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
 /// Returns `None` if the settings contain no valid archive location.
 pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
-    let Ok(Some(location)) = settings.archive_location() else { return None };
+    let Ok(Some(location)) = settings.archive.location() else { return None };
     Some(diagnose_location(&location, settings).await)
 }
 

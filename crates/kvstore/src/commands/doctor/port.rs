@@ -10,8 +10,8 @@ use kvstore_client::{Client, ClientError, ClientOptions, Health};
 
 use super::{diagnosis::Diagnosis, proc};
 use crate::{
-    serve::{banner::local_client_address, tls},
-    settings::ServerSettings,
+    serve::tls,
+    settings::{ServerSettings, local_client_address},
 };
 
 const CHECK: &str = "port";
@@ -101,7 +101,7 @@ async fn request_health(settings: &ServerSettings) -> Result<Health, ClientError
     let certificate = tls::certificate_file(settings);
     let options =
         ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
-    let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
+    let url = format!("{}://{}", settings.tls.scheme(), local_client_address(settings.listen));
 
     let verified = match Client::with_options(&url, &options) {
         Ok(client) => client.health().await,

@@ -13,7 +13,7 @@ const CHECK: &str = "redis";
 const MAJOR_MIN: u32 = 6;
 
 pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
-    let cache = settings.cache()?;
+    let cache = settings.cache.config()?;
     Some(match kvstore_postgres::examine_redis(&cache).await {
         Ok(facts) => evaluate(&facts),
         Err(error) => {

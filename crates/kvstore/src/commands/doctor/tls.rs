@@ -10,9 +10,9 @@ const CHECK: &str = "tls";
 
 /// Returns `None` if no certificate is configured.
 pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
-    let (certificate, key) = settings.certificate()?;
+    let (certificate, key) = settings.tls.certificate()?;
     let path = certificate.display();
-    let files = CertificateFiles::new(certificate, key).with_ca_file(settings.ca_file.as_deref());
+    let files = CertificateFiles::new(certificate, key).with_ca_file(settings.tls.ca_file());
     let identity = match TlsIdentity::read(files) {
         Ok(identity) => identity,
         Err(reason) => {

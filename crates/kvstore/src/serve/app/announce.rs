@@ -16,10 +16,10 @@ pub(super) fn announce(
 ) {
     let address = addresses.http;
     let data = data_location(settings);
-    let archive = settings.archive_location().ok().flatten();
+    let archive = settings.archive.location().ok().flatten();
 
     let banner = banner::Banner {
-        scheme: settings.scheme(),
+        scheme: settings.tls.scheme(),
         address,
         redis: addresses.redis,
         data: &data,

@@ -68,9 +68,8 @@ impl ServerTls {
     /// # Errors
     /// Returns an error that names the invalid file and the reason.
     pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<Self>> {
-        let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
-        let files =
-            CertificateFiles::new(certificate, key).with_ca_file(settings.ca_file.as_deref());
+        let Some((certificate, key)) = settings.tls.certificate() else { return Ok(None) };
+        let files = CertificateFiles::new(certificate, key).with_ca_file(settings.tls.ca_file());
         Self::start(files, CertificateOrigin::Configured).map(Some)
     }
 
@@ -83,7 +82,7 @@ impl ServerTls {
         settings: &ServerSettings,
         address: SocketAddr,
     ) -> anyhow::Result<Option<Self>> {
-        if !settings.tls_self_signed {
+        if !settings.tls.is_self_signed() {
             return Ok(None);
         }
 
@@ -143,10 +142,10 @@ impl ServerTls {
 
 /// Returns the path of the certificate that a server with these settings uses, if any.
 pub(crate) fn certificate_file(settings: &ServerSettings) -> Option<PathBuf> {
-    if let Some(configured) = &settings.tls_cert {
-        return Some(configured.clone());
+    if let Some(configured) = settings.tls.certificate_file() {
+        return Some(configured.to_owned());
     }
-    settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE))
+    settings.tls.is_self_signed().then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE))
 }
 
 /// Returns the names that a self-signed certificate must cover. The host name is not required,

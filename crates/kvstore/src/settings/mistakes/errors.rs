@@ -12,20 +12,13 @@ use crate::settings::ServerSettings;
 
 impl ServerSettings {
     pub(crate) fn check_shell_syntax(&self) -> anyhow::Result<()> {
-        // Check the URL only if it starts with shell syntax, because its password may contain any
-        // character.
-        let database_url = self.database_url.as_deref();
-        let unusable_url = database_url.filter(|url| url.starts_with(['"', '\'', '$', '%', '`']));
-
-        for (name, value) in [
-            ("database_url", unusable_url),
-            ("database_pooling", Some(&*self.database_pooling)),
-            ("postgres_host", self.postgres_host.as_deref()),
-            ("postgres_sslmode", self.postgres_sslmode.as_deref()),
+        let others = [
             ("replica_nodes", self.replica_nodes.as_deref()),
             ("node_url", self.node_url.as_deref()),
             ("log", Some(&*self.log)),
-        ] {
+        ];
+
+        for (name, value) in self.database.literal_values().into_iter().chain(others) {
             if let Some(syntax) = value.and_then(ShellSyntax::find) {
                 bail!("{name} {syntax}; {}", syntax.advice());
             }

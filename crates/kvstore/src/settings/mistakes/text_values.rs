@@ -7,8 +7,8 @@ use crate::settings::ServerSettings;
 
 /// The value of a setting that is a string or a list of strings.
 pub(super) struct SettingText {
-    pub(crate) name: String,
-    pub(crate) text: String,
+    pub(super) name: String,
+    pub(super) text: String,
     pub(super) is_secret: bool,
 }
 

@@ -10,15 +10,14 @@ use super::{
 };
 use crate::settings::ServerSettings;
 
-impl ServerSettings {
-    pub(crate) fn shell_syntax_warnings(&self) -> Vec<String> {
-        let archive = self.archive_location().ok().flatten();
-        let archive_dir = archive.as_ref().and_then(|location| location.directory());
-        text_values(self)
-            .iter()
-            .filter_map(|setting| setting_warning(setting, archive_dir))
-            .collect()
-    }
+/// Returns a warning for each setting with a mistake.
+pub(crate) fn mistake_warnings(settings: &ServerSettings) -> Vec<String> {
+    let archive = settings.archive.location().ok().flatten();
+    let archive_dir = archive.as_ref().and_then(|location| location.directory());
+    text_values(settings)
+        .iter()
+        .filter_map(|setting| setting_warning(setting, archive_dir))
+        .collect()
 }
 
 /// `archive_dir` is the archive's directory, if the archive is local.

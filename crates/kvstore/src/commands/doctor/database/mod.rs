@@ -42,10 +42,10 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
 fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> Vec<Diagnosis> {
     let mut diagnoses = vec![
         diagnose_server(address, facts),
-        diagnose_tables(facts, settings.migrate),
+        diagnose_tables(facts, settings.database.migrate()),
         diagnose_permissions(facts),
         diagnose_commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
-        diagnose_pool(facts, settings.database_connections),
+        diagnose_pool(facts, settings.database.connections_max()),
         diagnose_clock(facts),
         diagnose_snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
     ];
