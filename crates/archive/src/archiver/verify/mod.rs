@@ -2,13 +2,9 @@
 //! status claims, and that no other server writes to it.
 //!
 //! A verification compares the archive with the last scan, which takes only a few requests
-//! (`changes.rs`). If anything differs, a full scan determines what happened. This task runs
+//! (`expected.rs`). If anything differs, a full scan determines what happened. This task runs
 //! concurrently with snapshots, because a snapshot can take a long time.
-//!
-//! The archive *marker* is an empty object that the first startup writes. If it is missing, the
-//! location was unmounted or emptied.
 
-mod changes;
 mod timer;
 
 use std::{
@@ -20,14 +16,12 @@ use bytes::Bytes;
 use kvstore_storage::{ArchiveRole, job_health};
 use kvstore_types::Timestamp;
 
-use self::{
-    changes::{ArchiveChange, VerificationScope, compare},
-    timer::{Observation, VerificationTimer},
-};
+use self::timer::{Observation, VerificationTimer};
 use super::{
     assess::{RetentionMode, rescan},
     backoff::ArchiverBackoff,
     context::ArchiverContext,
+    expected::{ArchiveChange, VerificationScope},
     jobs,
 };
 use crate::{
@@ -154,6 +148,17 @@ impl<'a> PeriodicVerifier<'a> {
         }
         Ok(())
     }
+}
+
+/// Compares the archive with the last scan. The lock is released on return, because a scan that
+/// follows needs it too.
+async fn compare(
+    context: &ArchiverContext,
+    store: &Arc<str>,
+    scope: VerificationScope,
+) -> Result<ArchiveChange, ArchiveError> {
+    let mut expected = context.expected.lock().await;
+    expected.compare(context, store, scope).await
 }
 
 /// Scans the archive to find out what was deleted. A missing archive marker is written again only

@@ -9,9 +9,8 @@ use std::time::Duration;
 use kvstore_storage::RecordId;
 use kvstore_types::Timestamp;
 
-use super::changes::VerificationScope;
 use crate::{
-    archiver::context::ArchiverContext,
+    archiver::{context::ArchiverContext, expected::VerificationScope},
     limits::{OVERLAP_WINDOW, VERIFY_EVERY_UPLOADS, VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE},
     time::has_elapsed,
 };
