@@ -1,8 +1,8 @@
 //! Deletes objects from an archive, together with the data files that no snapshot needs afterward.
 //! Retention and `kvstore archive discard` call this module.
 //!
-//! A *claim* is an object that lists files while they are being uploaded or deleted (`claim.rs`).
-//! If that operation is interrupted, a later deletion finds the files through the claim.
+//! If an upload or a deletion of files is interrupted, a later deletion finds the files through
+//! their [claim](crate::claim).
 
 use std::collections::{BTreeSet, HashSet};
 

@@ -1,9 +1,9 @@
 //! Deletes one history from an archive at an operator's request. Everything that another history
 //! needs is kept.
 //!
-//! A *history* is one timeline of revisions, and histories can share their first records. For
-//! example, suppose that history A has log objects with the records 1 to 50, 51 to 100 and 101 to
-//! 150, and that B branches off after record 80. Discarding A has these effects:
+//! Histories can share their first records. For example, suppose that history A has log objects
+//! with the records 1 to 50, 51 to 100 and 101 to 150, and that B branches off after record 80.
+//! Discarding A has these effects:
 //!
 //! - The first object is kept, because B needs all of it.
 //! - The second object is `shared`. It is replaced by a copy with only the records 51 to 80.
@@ -83,8 +83,8 @@ impl DiscardPlan {
             self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
 
-        // A *claim* lists the files of a snapshot that has no manifest, such as an unfinished one.
-        // No claim is older than time zero, so this deletion leaves all such files alone.
+        // No claim is older than time zero, so this deletion leaves the claimed files alone, such
+        // as those of an unfinished snapshot.
         let claimed_before = Timestamp::ZERO;
         deletion::delete(archive, &scan, &objects, claimed_before).await
     }

@@ -5,9 +5,8 @@
 //! archiver never chooses between them. It reports the writes that its store lacks, and keeps them
 //! until an operator discards them.
 //!
-//! A *history* is one timeline of log records. A record has a number, and the store has a
-//! *revision* after each record. Histories are compared by record, but the result is reported in
-//! revisions. For example, if the last shared record has revision 40 and the other history ends at
+//! Histories are compared by record, but the result is reported in revisions, which are numbered
+//! separately. For example, if the last shared record has revision 40 and the other history ends at
 //! revision 55, the missing writes are the revisions 41 to 55.
 
 use std::fmt;

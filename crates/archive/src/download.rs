@@ -1,8 +1,8 @@
 //! Downloads the snapshot files and log objects of a restore plan into a sink, and verifies them.
 //!
-//! A *plan* names one snapshot and the log objects to replay after it, each with the number of the
-//! last record to apply. The *sink* builds the restored store. If an object is missing or corrupt,
-//! `download` returns that object, so that the caller can try another plan that avoids it.
+//! The plan has the number of the last record to apply from each log object, and the *sink* builds
+//! the restored store. If an object is missing or corrupt, `download` returns that object, so that
+//! the caller can try another plan that avoids it.
 
 use std::{
     fs::File,

@@ -17,6 +17,8 @@
 //!   stores that it descends from are its *origins*.
 //! - A *record* is one numbered entry in a store's log. Its *position* is the store's revision and
 //!   timestamp after the record has been applied.
+//! - A *log object* holds consecutive records. The setting `--archive-every` is their *upload
+//!   interval*.
 //! - An *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, the
 //!   incarnation's ID combines the cluster's numeric ID and the Raft term.
 //! - A *history* is one timeline of revisions, formed by a chain of incarnations
@@ -26,11 +28,13 @@
 //! - A *snapshot* is a copy of the storage engine's files at one record. Its *manifest* lists those
 //!   files. A *claim* lists files that kvstore uploaded but that may not be in any manifest.
 //! - A *gap* is a range of records that were never archived, for example because the server purged
-//!   them from its log during an outage of the object store.
+//!   them from its log during an outage of the object store. A *gap marker* is an empty object
+//!   that names such a range.
 //! - A *restorable range* is a part of a history in which every point in time can be restored. It
 //!   starts at a snapshot and extends as far as the archived log is contiguous.
 //! - A *scan* lists the whole archive and reads its manifests. *Retention* deletes the objects that
-//!   are no longer needed.
+//!   are no longer needed. A *verification* uses a few cheap requests to compare the archive with
+//!   the last scan.
 //! - Times come from two clocks. *kvstore's clock* provides the timestamps of writes and snapshots.
 //!   The *object store's clock* provides the upload time of each object. Either may be wrong.
 //!

@@ -1,11 +1,5 @@
-//! The size limits, rates and intervals of the archive.
-//!
-//! The archiver uploads the store's log as *log objects*, and sometimes a *snapshot*, which
-//! consists of the files of a storage engine checkpoint and a *manifest* that lists them. It
-//! watches the archive in two ways. A *scan* lists the whole archive and reads every manifest, and
-//! may run *retention*, which deletes expired objects. A *verification* uses a few cheap requests
-//! to compare the archive with the last scan. The *upload interval* is the setting
-//! `--archive-every`.
+//! The size limits, rates and intervals of the archive. The comments use the
+//! [concepts](crate#concepts) of this crate.
 
 use std::time::Duration;
 

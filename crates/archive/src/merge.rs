@@ -1,7 +1,7 @@
 //! Keeps a running server's listing of the archive small by merging consecutive log objects.
 //!
 //! A week of log can consist of 600,000 objects, but health and retention only need to know which
-//! ranges of records exist. A merged object describes such a range and cannot be downloaded, so
+//! ranges of records exist. A *merged* object describes such a range and cannot be downloaded, so
 //! restores and checks use the full listing. This module performs no I/O.
 
 use crate::{

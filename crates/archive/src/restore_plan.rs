@@ -29,9 +29,8 @@ pub(crate) fn plan_restore<'a>(
 
 /// Returns the plan that starts at `snapshot`, or `None` if the log does not reach the target.
 ///
-/// A `RecordId` is a record's number and its *incarnation*, which identifies the run of the log
-/// writer. Two histories that have branched can use the same number, but not the same ID. All
-/// records of one log object have the same incarnation.
+/// Two histories that have branched can use the same record number, but not the same `RecordId`,
+/// which includes the incarnation. All records of one log object have the same incarnation.
 fn plan_from<'a>(
     snapshot: &'a ArchiveObject,
     target: &RestoreEndRecord<'a>,

@@ -1,8 +1,7 @@
 //! Lists the objects of an archive.
 //!
-//! Each *store* (one kvstore database) has its own prefix for its log objects, snapshot manifests
-//! and gap markers. The data files of all snapshots share `files/`, and are named after their
-//! hashes.
+//! Each store has its own prefix for its log objects, snapshot manifests and gap markers. The data
+//! files of all snapshots share `files/`, and are named after their hashes.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -61,7 +60,8 @@ impl ArchiveHandle {
     }
 
     /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs
-    /// little memory. A *merged* object exists only in the listing, so it cannot be downloaded.
+    /// little memory. A [merged object](crate::merge) exists only in the listing, so it cannot be
+    /// downloaded.
     pub(crate) async fn list_merged(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read_with_retries("list", || self.list_once(push_merging)).await
     }

@@ -142,8 +142,8 @@ impl ArchiveHandle {
         Ok(())
     }
 
-    /// Deletes objects in the given order. A *merged* object is not stored itself. It stands for
-    /// several stored log objects, which are listed and deleted instead.
+    /// Deletes objects in the given order. For a [merged object](crate::merge), this lists and
+    /// deletes the stored log objects that it stands for.
     pub(crate) async fn delete_objects(
         &self,
         objects: &[&ArchiveObject],

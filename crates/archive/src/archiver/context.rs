@@ -84,8 +84,8 @@ impl ArchiverContext {
             .unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
     }
 
-    /// Returns whether this store's data includes a record. A record is identified by its number
-    /// and its *incarnation*, which is the run of the log writer that wrote it.
+    /// Returns whether this store's data includes a record. Both its number and its incarnation
+    /// must match.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
         // The archiver uploads from the local log, so this store has every record of the same
         // incarnation up to the last archived one, even if the log has been purged since.

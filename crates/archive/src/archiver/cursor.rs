@@ -1,8 +1,8 @@
-//! Finds the *cursor*, which is the last archived record, by comparing a listing of the archive
-//! with the local log. `resume.rs` calls this at the start of a session.
+//! Finds the [`ArchiveCursor`] by comparing a listing of the archive with the local log. `resume.rs`
+//! calls this at the start of a session.
 //!
-//! A store's *origins* are the stores that it was restored from. Its *resume points* are the saved
-//! upload progress, the last record at startup, and the record from which it was restored.
+//! A store's *resume points* are the saved upload progress, the last record at startup, and the
+//! record from which it was restored.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{error::ArchiveError, object::ArchiveObject};
 
-/// The last archived record and the store position after it.
+/// The last archived record, after which the upload continues, and the store position after it.
 #[derive(Clone, Copy)]
 pub(super) struct ArchiveCursor {
     pub(super) record: RecordId,

@@ -1,5 +1,5 @@
-//! Starts a session of the archiver: scans the archive, finds the *cursor* (the last archived
-//! record), and initializes the status.
+//! Starts a session of the archiver: scans the archive, finds the last archived record, and
+//! initializes the status.
 //!
 //! The data directory also stores the last archived record, but that information can be wrong.
 //! Objects may have been deleted, another node may have uploaded more log, or the data directory

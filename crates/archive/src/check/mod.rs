@@ -2,14 +2,12 @@
 //! is contiguous. The check uses no local disk and modifies nothing. The content of the SST files
 //! was already checked before they were uploaded.
 //!
-//! The check reports three kinds of results for the *histories*, which are the archive's timelines
-//! of revisions:
+//! The check reports three kinds of results for the archive's histories:
 //!
 //! - An *error* is a corrupt or missing object. It becomes a finding.
 //! - A *loss* is a range of log records that is absent without explanation, or the lack of a
 //!   snapshot for the newest log. It also becomes a finding.
-//! - A *note* describes something that is not damage, such as a *gap*, which is a range of records
-//!   that the server marked as never archived.
+//! - A *note* describes something that is not damage, such as a gap that the server has marked.
 
 mod objects;
 

@@ -1,7 +1,7 @@
 //! Finds the records that are missing from a history.
 //!
 //! A history consists of contiguous ranges of records, with a *hole* between two ranges. A hole is
-//! a *gap* if a gap marker states that the records were never archived, and a *loss* otherwise.
+//! a gap if a gap marker covers it, and a *loss* otherwise.
 
 use std::ops::RangeInclusive;
 

@@ -1,9 +1,9 @@
 //! Groups archive objects by incarnation and finds the parent of each incarnation, so that
 //! `history/mod.rs` can build histories from them.
 //!
-//! An incarnation is one run of the log writer. Its *parent* is the record of an earlier
-//! incarnation that it continues from. For example, if A writes the records 1 to 100 and B starts
-//! with record 81, the parent of B is record 80 of A. These links form trees.
+//! The *parent* of an incarnation is the record of an earlier incarnation that it continues from.
+//! For example, if A writes the records 1 to 100 and B starts with record 81, the parent of B is
+//! record 80 of A. These links form trees.
 
 use std::collections::{BTreeMap, HashSet};
 

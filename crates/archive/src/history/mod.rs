@@ -1,7 +1,6 @@
 //! Reconstructs the histories of an archive from the names of its objects, without any I/O.
 //!
-//! A *history* is one timeline of revisions. It is a chain of *incarnations* (runs of the log
-//! writer), each of which continues from a record of the previous one.
+//! Each incarnation of a [history](crate#concepts) continues from a record of the previous one.
 //!
 //! For example, incarnation A writes the records 1 to 100. If B continues from record 100 after a
 //! restart, there is one history. If B continues from record 80 and writes up to record 120, there

@@ -3,9 +3,8 @@
 //! an older snapshot. If no plan reaches the requested record, the restore fails instead of
 //! stopping at an earlier record.
 //!
-//! A *history* is one timeline of log records. An archive has several histories if a store was
-//! cloned, rolled back or restored to an earlier point. The *target* is the record at which the
-//! restore ends, and a *plan* is a snapshot with the log objects that lead from it to the target.
+//! The restore ends at its [target](crate::selection). A *plan* is a snapshot with the log objects
+//! that lead from it to the target.
 
 mod obstacles;
 
@@ -203,7 +202,7 @@ async fn missing_writes(
         return Ok(Vec::new());
     }
 
-    // An earlier restore may have deliberately *abandoned* the end of a history (see
+    // An earlier restore may have deliberately abandoned the end of a history (see
     // `restore_point`). The snapshots record those ends, and the comparison takes them into
     // account.
     let snapshots = objects.iter().filter(|object| object.is_snapshot()).cloned().collect();

@@ -1,9 +1,8 @@
 //! Determines which objects are not needed to restore any point in time within the retention
 //! period. This module performs no I/O. The archiver calls it after a scan.
 //!
-//! A *history* is one timeline of revisions, and `policy.rs` decides how much of each history to
-//! keep. Histories that have branched share their earlier objects, so an object expires only if no
-//! history keeps it.
+//! `policy.rs` decides how much of each history to keep. Histories that have branched share their
+//! earlier objects, so an object expires only if no history keeps it.
 
 mod policy;
 

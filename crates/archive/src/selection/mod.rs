@@ -1,10 +1,10 @@
 //! Selects the *target* of a restore, which is the last record to restore, without any I/O.
 //! `restore_target.rs` calls this module.
 //!
-//! A *history* is one timeline of revisions. An archive has several if a store was cloned, rolled
-//! back or restored to an earlier point. The target comes from the newest history that has a
-//! matching record. If the user could also mean another history, the selection fails and the user
-//! must specify one. Two histories *conflict* if it is unclear which one is newer.
+//! An archive has several histories if a store was cloned, rolled back or restored to an earlier
+//! point. The target comes from the newest history that has a matching record. If the user could
+//! also mean another history, the selection fails and the user must specify one. Two histories
+//! *conflict* if it is unclear which one is newer.
 
 mod outcome;
 mod reachability;

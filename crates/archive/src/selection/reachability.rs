@@ -1,8 +1,8 @@
 //! Checks that a restore can reach its target record. The target is *reachable* if a snapshot at or
 //! before it is followed by contiguous log up to the target.
 //!
-//! A *hole* is a range of records that the history lacks. It is a *gap* if a marker shows that the
-//! records were never archived, and otherwise they are *lost*.
+//! The log is not contiguous across a [hole](crate::history::holes), whether that is a gap or a
+//! loss.
 
 use kvstore_storage::RecordId;
 

@@ -1,8 +1,8 @@
 //! Finds the last record of one history at or before a point in time.
 //!
-//! A record's *position* is its revision and timestamp. The name of a log object gives only its
-//! lowest position and the position of its last record. If the point in time is between the two,
-//! the search needs the positions of all its records, and fails with `Unread` until it has them.
+//! The name of a log object gives only its lowest position and the position of its last record. If
+//! the point in time is between the two, the search needs the positions of all its records, and
+//! fails with `Unread` until it has them.
 
 use std::collections::HashMap;
 

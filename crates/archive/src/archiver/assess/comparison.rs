@@ -1,9 +1,9 @@
 //! Compares the histories in a scan of the archive with this store, and updates the archiver's
-//! status from the result.
+//! status from the result. That includes the [base
+//! snapshots](crate::archiver::status::BaseSnapshots).
 //!
-//! A *history* is one timeline of revisions. The writes of another history are *missing* if this
-//! store lacks them, unless a point-in-time restore deliberately *abandoned* them. A *base* is a
-//! snapshot from which the log can be replayed up to the last archived record.
+//! The writes of another history are *missing* if this store lacks them, unless a point-in-time
+//! restore deliberately abandoned them.
 
 use std::{sync::Arc, time::Duration};
 

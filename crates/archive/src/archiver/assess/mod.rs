@@ -1,5 +1,5 @@
-//! Scans the entire archive to update the health status, and optionally runs *retention*, which
-//! deletes expired objects. The snapshot schedule and the periodic verification call `rescan`.
+//! Scans the entire archive to update the health status, and optionally runs retention. The
+//! snapshot schedule and the periodic verification call `rescan`.
 
 mod comparison;
 mod expiry;
@@ -29,8 +29,8 @@ pub(super) async fn rescan(
     let mut expected = context.expected.lock().await;
 
     // Read the status before listing, so that the listing is guaranteed to contain the last
-    // archived record. `gaps` counts the *gaps* so far, which are ranges of records that the
-    // archived log lacks. The count reveals below whether another gap occurred during the scan.
+    // archived record. The count in `gaps` reveals below whether another gap occurred during the
+    // scan.
     let (archived, gaps_at_start) = {
         let status = context.status.lock();
         (status.archived, status.gaps)

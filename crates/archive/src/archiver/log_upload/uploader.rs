@@ -1,8 +1,7 @@
-//! Uploads the log after the *cursor*, which is the last archived record, one object at a time.
+//! Uploads the log after the [cursor](crate::archiver::cursor::ArchiveCursor), one object at a time.
 //!
-//! If those records have been purged or are corrupt, the uploader writes a *gap marker* instead,
-//! which is an empty object that names the skipped range. The latest state can then only be
-//! restored after a new snapshot.
+//! If those records have been purged or are corrupt, the uploader writes a gap marker for them
+//! instead. The latest state can then only be restored after a new snapshot.
 
 use std::sync::Arc;
 

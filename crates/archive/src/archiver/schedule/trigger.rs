@@ -1,5 +1,5 @@
-//! Decides whether the archive needs a new snapshot. A snapshot is *usable* if the archived log
-//! after it has no gap. `status.base` describes the usable snapshots, and is `None` without any.
+//! Decides whether the archive needs a new snapshot. `status.base` describes the [usable
+//! snapshots](crate::archiver::status::BaseSnapshots), and is `None` without any.
 
 use std::sync::Arc;
 

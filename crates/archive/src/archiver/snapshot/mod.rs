@@ -1,8 +1,7 @@
 //! Takes an archive snapshot. This uploads the storage engine's files (`checkpoint.rs`), waits
 //! until the log is archived up to the same record, and finally writes the manifest.
 //!
-//! The *manifest* lists the files, and the snapshot exists only once its manifest does. A *gap* is
-//! a range of log records that could not be archived.
+//! The order matters, because the snapshot exists as soon as its manifest does.
 
 mod checkpoint;
 
@@ -39,7 +38,7 @@ pub(super) async fn take_snapshot(
         }
     };
 
-    // The *claim* is an object that lists the newly uploaded files until the manifest is written.
+    // A claim lists the newly uploaded files until the manifest is written.
     let UploadedSnapshot { snapshot, manifest, claim } =
         upload_files_unless_disk_is_low(context, store, stored, cancel).await?;
     unless_canceled(cancel, wait_for_log(context, &snapshot, at_start.gaps)).await?;
@@ -58,8 +57,7 @@ pub(super) async fn take_snapshot(
         "archived a snapshot"
     );
 
-    // A *base* is a snapshot after which the archived log has no gap, so the latest state can be
-    // restored from it. This snapshot becomes the newest base unless a gap has occurred meanwhile.
+    // This snapshot becomes the newest of the `BaseSnapshots` unless a gap has occurred meanwhile.
     // `since` remains the timestamp of the oldest base.
     let mut status = context.status.lock();
     if !status.has_gap_since(at_start.gaps) {

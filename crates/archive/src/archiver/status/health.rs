@@ -1,11 +1,12 @@
 //! Derives the health report from the archiver's status.
 //!
-//! A write can be restored if the archive has a *base* snapshot and all of the log from that
-//! snapshot up to the write. The reported *lag* is therefore the longer of two durations:
+//! A write can be restored if the archive has a [base snapshot](super::BaseSnapshots) and all of
+//! the log from that snapshot up to the write. The reported *lag* is therefore the longer of two
+//! durations:
 //!
-//! - The time since `caught_up_at`, if there is a *backlog* of records to upload.
+//! - The time since `caught_up_at`, if there is a backlog of records to upload.
 //! - The time since `no_base_since`, if there is no base snapshot. This is the case before the
-//!   first snapshot, and after a *gap*, which is a range of records that could not be archived.
+//!   first snapshot, and after a gap.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
 //! The progress and problems of an archiver session, which its tasks share. `health.rs` and
 //! `gauges.rs` report them.
 //!
-//! A *gap* is a range of records that could not be archived. It is *open* until the uploader has
-//! stored a marker object for it, and is then counted in `gaps`. A long task notes `gaps` when it
-//! starts, and calls `has_gap_since` before using its result.
+//! A gap is *open* until the uploader has stored its marker, and is then counted in `gaps`. A long
+//! task notes `gaps` when it starts, and calls `has_gap_since` before using its result.
 
 mod gauges;
 mod health;
@@ -26,7 +25,7 @@ pub(super) struct ArchiverStatus {
     pub(super) archived: Option<RecordId>,
     /// How many of the bytes appended since the log was opened have been archived.
     pub(super) archived_bytes: u64,
-    /// The base snapshots, which are the snapshots from which the latest state can be restored.
+    /// `None` while the latest state cannot be restored from any snapshot.
     pub(super) base: Option<BaseSnapshots>,
     /// The time since which writes cannot be restored because there is no base snapshot.
     pub(super) no_base_since: Option<Instant>,
@@ -60,7 +59,8 @@ pub(super) struct ArchiverStatus {
     pub(super) recorded_retention_period: Option<Duration>,
 }
 
-/// The snapshots after which the archived log has no gap.
+/// The usable snapshots. A snapshot is usable, or a *base*, if the archived log after it has no
+/// gap, so that the latest state can be restored from it.
 #[derive(Clone)]
 pub(super) struct BaseSnapshots {
     pub(super) newest: ArchiveObject,
