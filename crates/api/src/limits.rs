@@ -41,7 +41,7 @@ pub(crate) const REDIS_ARGUMENTS_MAX: usize = 250_000;
 /// The memory that each Redis command name or argument needs in addition to its own bytes.
 pub(crate) const REDIS_ARGUMENT_BYTES: usize = 32;
 
-/// The maximum number of *calls*, which are the requests that one `POST /calls/` carries.
+/// The maximum number of requests that one `POST /calls/` carries.
 pub(crate) const CALLS_MAX: usize = 128;
 /// The maximum body size of `POST /calls/`, unless the limit for all bodies is lower. Each call also
 /// has the usual limit for its own body.
@@ -74,8 +74,8 @@ pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
 /// How long an event stream waits for changes before it sends an empty page as a heartbeat.
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;
-/// The maximum size of the line of JSON that precedes an *attachment*, which is a value sent as raw
-/// bytes in the same body. The line can contain the longest Redis name with every byte escaped.
+/// The maximum size of the line of JSON that precedes an [attachment](crate::request::attachment).
+/// The line can contain the longest Redis name with every byte escaped.
 pub(crate) const ATTACHMENT_JSON_BYTES_MAX: usize = 7 * kvstore_types::limits::REDIS_NAME_BYTES_MAX;
 /// The log rate for rejected requests. For each pair of status and reason code, the server logs up
 /// to `REJECTION_LOG_BURST` requests at once, and then one request per interval of this length.

@@ -18,8 +18,8 @@ use crate::{
     options::ApiOptions, origins::AllowedOrigins, readiness::ReadinessTracker, response::Response,
 };
 
-/// Passes a *call*, which is one of the requests in a `POST /calls/`, through the middleware until
-/// it is admitted or rejected.
+/// Passes one of the requests in a `POST /calls/` through the middleware until it is admitted or
+/// rejected.
 pub(crate) type CallHandler =
     fn(Arc<ApiState>, Option<SocketAddr>, Delivery, Request) -> CallAdmission;
 

@@ -1,9 +1,9 @@
 //! Handles each request that hyper has parsed, and reports its progress to the connection's
 //! `RequestTracker`.
 //!
-//! The tracker must know when the connection is *between requests*, because only then may the
-//! connection return to the fast path. That is the case once a keep-alive request has been read
-//! completely, unless its response ends the use of HTTP.
+//! The tracker must know when the connection is [between requests](crate::watched_bodies), because
+//! only then may the connection return to the fast path. That is the case once a keep-alive request
+//! has been read completely, unless its response ends the use of HTTP.
 
 use std::{
     convert::Infallible,

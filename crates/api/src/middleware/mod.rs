@@ -1,8 +1,8 @@
 //! The middleware that wraps every handler. It routes, checks, authenticates and admits a request,
 //! calls the handler, and turns an error or a panic into a response.
 //!
-//! The body of `POST /calls/` is a *list* of further requests, which are its *calls*. Each call
-//! enters the middleware separately through `admit_call`.
+//! Each request in a [list of calls](crate::views::calls) enters the middleware separately through
+//! `admit_call`.
 //!
 //! A cached read spends more time in HTTP handling than in the store, so this code allocates only
 //! on error paths.

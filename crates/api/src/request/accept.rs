@@ -4,13 +4,7 @@ use http::{HeaderMap, header};
 use kvstore_types::MediaType;
 
 use super::headers::essence_of;
-
-/// The format of a response body.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResponseFormat {
-    Json,
-    Raw,
-}
+use crate::response::ResponseFormat;
 
 /// How well a media range matches a media type. The default value means that it does not match.
 #[derive(Clone, Copy, Default)]

@@ -5,8 +5,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_types::{Header, Revision};
 
-use super::Response;
-use crate::request::accept::ResponseFormat;
+use super::{Response, ResponseFormat};
 
 /// Controls which sites may embed a response.
 pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =

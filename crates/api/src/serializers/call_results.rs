@@ -1,4 +1,4 @@
-//! Serializes the responses to the requests (*calls*) of a `POST /calls/` as one JSON document:
+//! Serializes the responses to a [list of calls](crate::views::calls) as one JSON document:
 //!
 //! ```text
 //! {"responses":[{"status":200,"headers":{...},"body":...},...]}

@@ -7,11 +7,10 @@ use kvstore_types::{Entry, Key};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::{
-        accept::ResponseFormat,
         headers::prefers_minimal,
         key::{self, KV_KEY},
     },
-    response::{Response, headers},
+    response::{Response, ResponseFormat, headers},
     serializers::entry::entry_body,
 };
 

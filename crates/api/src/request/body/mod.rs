@@ -1,8 +1,8 @@
 //! Receives request bodies and enforces the size limits, the memory budget, and a minimum upload
 //! rate.
 //!
-//! The *memory budget* limits the total memory of in-flight requests. A body's *reservation* is its
-//! share of that budget, and grows with each chunk.
+//! A body's *reservation* is its share of the [memory budget](crate::limits), and grows with each
+//! chunk.
 
 mod buffer;
 mod chunks;

@@ -39,9 +39,10 @@ impl SizeLimits {
         }
     }
 
-    /// Returns the limits for a line of JSON that is followed by a raw value, the *attachment*. They
-    /// are looser, because a client must be able to write back any stored value. Up to
-    /// `json_bytes_max` bytes of JSON are allowed in addition to the value.
+    /// Returns the limits for a line of JSON that is followed by an
+    /// [attachment](crate::request::attachment). They are looser, because a client must be able to
+    /// write back any stored value. Up to `json_bytes_max` bytes of JSON are allowed in addition to
+    /// the value.
     pub(crate) fn with_attachment(
         api: &RequestContext<'_>,
         setting: BodyLimit,

@@ -1,4 +1,5 @@
-//! `POST /calls/` carries several ordinary requests, which run as if they had been sent separately.
+//! `POST /calls/` carries a list of ordinary requests, which are its *calls*. They run as if they
+//! had been sent separately.
 
 mod tasks;
 

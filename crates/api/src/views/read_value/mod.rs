@@ -16,12 +16,12 @@ use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::{
-        accept::{self, ResponseFormat},
+        accept,
         conditions::{self, PreconditionOutcome},
         key,
         query::{Query, bad_query},
     },
-    response::{Response, headers, unknown_length::UnknownLengthBody},
+    response::{Response, ResponseFormat, headers, unknown_length::UnknownLengthBody},
     serializers::entry::entry_body,
     state::RequestContext,
 };

@@ -8,11 +8,8 @@ use kvstore_types::{Entry, Header, MediaType, Revision};
 
 use crate::{
     problem::{ApiProblem, ProblemKind},
-    request::{
-        accept::ResponseFormat,
-        range::{self, RequestedRange},
-    },
-    response::{Response, headers},
+    request::range::{self, RequestedRange},
+    response::{Response, ResponseFormat, headers},
     time::http_date,
 };
 

@@ -2,9 +2,9 @@
 //! C# and Java handle `oneOf` badly. The standard document keeps its unions, because existing
 //! programs depend on the types that were generated from them.
 //!
-//! A *union* is a schema with `oneOf`, and its *variants* are the alternatives. The constants below
-//! list the schemas that are changed or removed. The editing functions return `None` if the
-//! document lacks a part that they expect, and `Some(())` means success.
+//! The constants below list the [unions](super::unions) and other schemas that are changed or
+//! removed. The editing functions return `None` if the document lacks a part that they expect, and
+//! `Some(())` means success.
 
 use yaml_serde::{Mapping, Value};
 
