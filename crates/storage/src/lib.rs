@@ -69,12 +69,10 @@ pub use store::{
         status::{ClusterStatus, MemberRole, MemberStatus, MembershipChange},
     },
     compaction::{CompactionError, CompactionProgress, CompactionReporter},
-    confirmed_time::ConfirmedTime,
+    confirmed_time::{ConfirmedTime, SkippedTime},
     maintenance::Maintenance,
-    skipped_time::SkippedTime,
     snapshot::StoreSnapshot,
-    state::StoreState,
-    status::{CacheStatus, StoreCapabilities, StoreStatus},
+    status::{CacheStatus, StoreCapabilities, StoreState, StoreStatus},
 };
 pub use time_limits::TimeLimits;
 pub use writes::{

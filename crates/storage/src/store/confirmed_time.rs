@@ -6,7 +6,7 @@
 
 use kvstore_types::Timestamp;
 
-use crate::{SkippedTime, Store};
+use crate::Store;
 
 /// The deadlines that have passed for good. Code that deletes expired data takes this type instead
 /// of a [`Timestamp`], and can only get it from a store.
@@ -36,6 +36,16 @@ impl dyn Store {
         let now = first_reading.min(second_reading).unwrap_or(Timestamp::ZERO);
         ConfirmedTime { now, skipped }
     }
+}
+
+/// The time that the store clock has jumped over, while that jump may still turn out to be wrong.
+/// A store uses it to report that its clock is on probation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedTime {
+    /// The latest time that has certainly passed. It keeps advancing from the time before the jump.
+    pub after: Timestamp,
+    /// The time to which the clock has jumped.
+    pub until: Timestamp,
 }
 
 impl ConfirmedTime {

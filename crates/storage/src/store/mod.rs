@@ -11,9 +11,7 @@ pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
 pub(crate) mod maintenance;
-pub(crate) mod skipped_time;
 pub(crate) mod snapshot;
-pub(crate) mod state;
 pub(crate) mod status;
 
 use std::{future::Ready, sync::Arc, time::Duration};
