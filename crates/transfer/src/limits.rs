@@ -1,8 +1,7 @@
 //! Size and count limits for import and export.
 //!
-//! An *item* is one entry of an import, and a *batch* is a group of items that is sent in one
-//! request. The elements of a large collection are sent in append requests, which count as batches
-//! too. The `REDIS_` limits apply to imports from a Redis server or a Redis dump.
+//! The append requests for a large collection count as [batches](crate::import) too. The `REDIS_`
+//! limits apply to imports from a Redis server or a Redis dump.
 
 use kvstore_types::limits::{BODY_BYTES_MAX_DEFAULT, HASH_DOCUMENT_KB_MAX_DEFAULT};
 
@@ -39,8 +38,8 @@ pub(crate) const IMPORT_HEADER_BYTES_MAX: usize = 1 << 20;
 /// LibreOffice.
 pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
 /// The number of bytes of piped CSV that are searched for the decimal separator. This must be below
-/// `SPOOL_MEMORY_BYTES` in `import/input/mod.rs`, so that the search needs no temporary file. A regular
-/// file is searched to its end.
+/// `SPOOL_MEMORY_BYTES` in `import/input/mod.rs`, so that the search needs no temporary file. A
+/// regular file is searched to its end.
 pub(crate) const IMPORT_DECIMAL_PROBE_BYTES_MAX: u64 = 2 << 20;
 /// The maximum number of keys that are remembered to detect duplicates.
 pub(crate) const IMPORT_KEYS_COMPARED_MAX: usize = 3_000_000;

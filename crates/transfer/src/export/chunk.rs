@@ -1,8 +1,6 @@
 //! Formats listed entries for the next chunk of the output, which `ExportSink` then writes.
 //!
-//! Some entries are *deferred* instead, so that they follow all ordinary entries. These are the
-//! collections that an import stores with append requests, because after an append, the server can
-//! no longer restore an entry with its metadata.
+//! The collections that an import stores with append requests are [deferred](super) instead.
 
 use std::{collections::HashMap, sync::Arc};
 

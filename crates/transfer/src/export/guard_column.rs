@@ -1,13 +1,5 @@
-//! Encodes the key and value of a CSV row, and collects the hints for its `guard` column.
-//!
-//! An import needs the hints to undo escapes and a spreadsheet's reformatting of numbers. An escape
-//! is an apostrophe that keeps a spreadsheet from interpreting text. These are the hints:
-//!
-//! - `key`, `value` or `content_type`: that cell starts with an escape.
-//! - The same names with `-inner`: that cell has escapes after its start.
-//! - `value:12.50`: the exact text of a number that its cell may not preserve.
-//! - `key-length:3` or `value-length:40000`: the original length in UTF-16 units.
-//! - A JSON object: the exact values of the document fields that their cells cannot represent.
+//! Encodes the key and value of a CSV row, and collects the [hints](crate::table) for its `guard`
+//! column.
 
 use super::{columns::ExportColumns, line::LineContent};
 use crate::{

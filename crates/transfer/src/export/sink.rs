@@ -1,8 +1,8 @@
 //! Writes the output of an export in chunks, and advances the checkpoint after each chunk. The file
 //! can therefore be truncated to the checkpoint and resumed. The caller takes three steps:
 //!
-//! 1. It calls `write_page` for each page of the listing. An entry that must follow all ordinary
-//!    entries is *deferred*: its key or its finished line goes to a queue in a file.
+//! 1. It calls `write_page` for each page of the listing. For a [deferred](super) entry, its key or
+//!    its finished line goes to a queue in a file.
 //! 2. It takes each item from that queue with `next_deferred`. It passes finished lines to
 //!    `write_deferred_lines`. For a key, it passes each page of the collection to
 //!    `write_collection`.

@@ -1,8 +1,7 @@
 //! The saved state of an export, which records its parameters and progress so that an interrupted
 //! export can be resumed.
 //!
-//! An export writes large collections after all other entries. Until then, their keys are
-//! *deferred*, which means that they wait in a separate file (`deferred_keys.rs`).
+//! The keys of the deferred collections wait in a separate file (`deferred_keys.rs`).
 
 use anyhow::{Context, ensure};
 use kvstore_types::Key;

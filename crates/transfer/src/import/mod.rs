@@ -1,9 +1,16 @@
 //! `kvstore import`: imports entries from a file or stdin in batches, keeping only a few batches in
 //! memory.
 //!
-//! One thread reads the input and builds batches (`batcher/`) while earlier batches are being
-//! sent (`sender/`). A small state file (`state/`) records which part of the input is
-//! known to be stored, so that an interrupted import can be resumed.
+//! An *item* is an entry in kvstore's own JSON form, such as `{"key": "a", "value": 1}`, to which
+//! the entries of every format are converted. A *batch* is a group of items that is sent in one
+//! request.
+//!
+//! 1. `options.rs` opens the input (`input/`) and finds its format (`detect/`).
+//! 2. On a dedicated thread, `source.rs` runs the reader of that format, which is `lines/`,
+//!    `objects.rs`, `table/`, `other_stores/` or `redis/`. The reader produces records (`record/`).
+//! 3. `batcher/` groups the records into batches, and passes them through `reader_queue.rs`.
+//! 4. Meanwhile, `sender/` sends the earlier batches. A small state file (`state/`) records which
+//!    part of the input is known to be stored, so that an interrupted import can be resumed.
 
 mod batch;
 mod batcher;

@@ -1,6 +1,17 @@
 //! The CSV conventions that export and import share so that entries survive editing in a
 //! spreadsheet. They cover escapes, numbers and the cells of document fields.
 //!
+//! An *escape* is an apostrophe that keeps a spreadsheet from interpreting text. An export ends each
+//! row with a `guard` cell, which holds *hints*. A hint tells an import how to undo an escape or a
+//! spreadsheet's reformatting of another cell in that row. The hints are separated by spaces:
+//!
+//! - `key`, `value` or `content_type`: that cell starts with an escape.
+//! - The same names with `-inner`: that cell has escapes after separators.
+//! - `value:12.50`: the exact text of a number that its cell may not preserve.
+//! - `key-length:3` or `value-length:40000`: the length of the unescaped text in UTF-16 units.
+//! - A JSON object at the end: the exact values of the document fields that their cells cannot
+//!   represent (`field.rs`).
+//!
 //! The submodules describe the conventions. The data browser implements them too, and both
 //! implementations are tested against the cases in `crates/kvstore/tests/tables.json`.
 

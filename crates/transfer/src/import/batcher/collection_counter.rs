@@ -51,7 +51,7 @@ impl CollectionCounter {
         }
     }
 
-    pub(crate) fn end_collection(&mut self) {
+    pub(super) fn end_collection(&mut self) {
         self.current_key = None;
     }
 }

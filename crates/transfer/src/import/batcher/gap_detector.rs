@@ -28,7 +28,7 @@ pub(super) enum CollectionGap<'a> {
 
 impl GapDetector {
     /// Call this for each line, in the order of the input.
-    pub(crate) fn check<'a>(&mut self, line: &'a ParsedLine<'_>) -> Result<(), CollectionGap<'a>> {
+    pub(super) fn check<'a>(&mut self, line: &'a ParsedLine<'_>) -> Result<(), CollectionGap<'a>> {
         match line {
             ParsedLine::Blank => {}
             ParsedLine::InvalidAppend(reason) => return Err(CollectionGap::ThisLine { reason }),
@@ -51,7 +51,7 @@ impl GapDetector {
     }
 
     /// Records that the collection is complete, so the next line cannot belong to it.
-    pub(crate) const fn end_collection(&mut self) {
+    pub(super) const fn end_collection(&mut self) {
         self.previous_line = PreviousLine::Other;
     }
 }

@@ -33,8 +33,10 @@ use self::{
 use super::{
     batch::{ImportBatch, OnInvalid, ReaderMessage},
     reader_queue::ReaderQueue,
-    record::{PLACEHOLDER_BYTES, ParsedLine, SourceRecord, append::AppendRequest},
-    sender::libraries::describe_library,
+    record::{
+        PLACEHOLDER_BYTES, ParsedLine, SourceRecord, append::AppendRequest,
+        display::describe_library,
+    },
     state::{ImportTotals, InputRange},
 };
 

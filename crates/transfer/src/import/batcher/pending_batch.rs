@@ -10,26 +10,26 @@ use crate::{
 };
 
 pub(super) struct PendingBatch {
-    pub(crate) items: EncodedItems,
+    pub(super) items: EncodedItems,
     /// Set if the batch is one append to a collection instead of a list of items.
-    pub(crate) append: Option<Box<AppendRequest>>,
-    pub(crate) libraries: Vec<String>,
+    pub(super) append: Option<Box<AppendRequest>>,
+    pub(super) libraries: Vec<String>,
     /// The input line number of each item or library, or of the append.
-    pub(crate) lines: Vec<u64>,
+    pub(super) lines: Vec<u64>,
     /// The index of each key's item, or `None` if the key's latest line is an append or has
     /// expired. Expired entries still count toward the batch size, so that the batch boundaries
     /// stay the same if more entries have expired by the time the import is resumed.
-    pub(crate) keys: HashMap<Key, Option<usize>>,
+    pub(super) keys: HashMap<Key, Option<usize>>,
     /// The indexes of the items whose key occurs again later in the batch.
     superseded: Vec<usize>,
     /// The total input size of the lines with these keys.
-    pub(crate) bytes: usize,
+    pub(super) bytes: usize,
     /// Hashes the input that the batch covers.
-    pub(crate) hasher: blake3::Hasher,
+    pub(super) hasher: blake3::Hasher,
 }
 
 impl PendingBatch {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             items: EncodedItems::default(),
             append: None,
@@ -43,7 +43,7 @@ impl PendingBatch {
     }
 
     /// Returns whether a line with this key and size must go into the next batch.
-    pub(crate) fn is_full(&self, key: &Key, bytes: usize) -> bool {
+    pub(super) fn is_full(&self, key: &Key, bytes: usize) -> bool {
         let is_new_key = !self.keys.contains_key(key);
         let has_too_many_keys = is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX;
         // An empty batch accepts a line of any size.

@@ -52,7 +52,7 @@ impl RepeatedKeys {
     }
 
     /// Returns a warning if a repetition may have gone unnoticed.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub(super) fn warning(&self) -> Option<String> {
         // An unnoticed repetition takes two forgotten keys that are not adjacent.
         (self.forgotten > 1 && !self.is_sorted).then(|| {
             format!(
@@ -64,7 +64,7 @@ impl RepeatedKeys {
     }
 }
 
-pub(crate) fn hash(key: &Key) -> u64 {
+pub(super) fn hash(key: &Key) -> u64 {
     foldhash::quality::FixedState::with_seed(0).hash_one(key.as_bytes())
 }
 

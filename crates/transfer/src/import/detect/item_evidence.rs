@@ -70,7 +70,7 @@ impl ItemEvidence {
 
     /// Returns whether the object has `key` and either `value` or `append`, is a library, or comes
     /// from Consul's HTTP API. It may still be an invalid item.
-    pub(crate) const fn is_complete(&self) -> bool {
+    pub(super) const fn is_complete(&self) -> bool {
         let is_kvstore_item = self.has_key && (self.has_value || self.has_append);
         let is_consul_entry = self.consul_api_fields == CONSUL_API_FIELDS.len();
         let is_library = self.has_library && self.fields == 1;

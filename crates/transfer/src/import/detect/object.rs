@@ -3,11 +3,11 @@
 //!
 //! Unless the input is an export of etcd, it has one of these shapes:
 //!
-//! - An *item* is an entry in kvstore's own form, such as `{"key": "a", "value": 1}`. A *batch* is
-//!   an object that holds such entries in the array `items`.
-//! - A *row* is any other object, such as `{"id": "a", "age": 1}`, whose key field `--key` names. A
-//!   *page* is an object that holds an array of rows.
-//! - A *map* is a single object whose field names are the keys, such as `{"a": 1, "b": 2}`.
+//! - It is an [item](crate::import), or an object that holds a batch in the array `items`.
+//! - It is a *row*, such as `{"id": "a", "age": 1}`, which is any other object whose key field
+//!   `--key` names. It may also be a *page*, which is an object that holds an array of rows.
+//! - It is a *map*, which is a single object whose field names are the keys, such as
+//!   `{"a": 1, "b": 2}`.
 
 use std::{io::BufRead, path::Path};
 

@@ -40,7 +40,7 @@ pub(super) struct ObjectOutline {
     /// Whether the object has the key field that was passed to `read`.
     pub(super) has_row_key_field: bool,
     pub(super) spans_lines: bool,
-    pub(crate) item: ItemEvidence,
+    pub(super) item: ItemEvidence,
     etcd: EtcdEvidence,
     page: PageEvidence,
     pub(super) shape: MapShape,
@@ -63,7 +63,7 @@ struct PageEvidence {
 
 impl ObjectOutline {
     /// Reads an object to its end. After an error, the outline describes the fields read so far.
-    pub(crate) fn read(
+    pub(super) fn read(
         &mut self,
         json: &mut JsonReader<'_>,
         key_field: Option<&str>,
@@ -146,7 +146,7 @@ impl ObjectOutline {
     }
 
     /// Returns the field that is an array of objects, if there is exactly one.
-    pub(crate) fn rows_field(&self) -> Option<&str> {
+    pub(super) fn rows_field(&self) -> Option<&str> {
         if self.page.row_arrays == 1 { self.page.last_row_array.as_deref() } else { None }
     }
 }

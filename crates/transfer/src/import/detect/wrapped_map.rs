@@ -99,7 +99,7 @@ impl MapShape {
     }
 
     /// Returns a warning if the map resembles something else. `rows_field` is its array of objects.
-    pub(crate) fn warning(&self, rows_field: Option<&str>) -> Option<String> {
+    pub(super) fn warning(&self, rows_field: Option<&str>) -> Option<String> {
         let all_values_are_wrapped = self.wrappers > 0 && self.wrappers + self.nulls == self.fields;
 
         let problem = if self.fields == 1

@@ -16,9 +16,9 @@ pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 /// A reader that copies everything it reads to a spool file.
 pub(super) struct Tee<'a> {
-    pub(crate) inner: &'a mut dyn BufRead,
+    pub(super) inner: &'a mut dyn BufRead,
     pub(super) spool: &'a mut SpooledTempFile,
-    pub(crate) bytes: u64,
+    pub(super) bytes: u64,
 }
 
 impl Read for Tee<'_> {

@@ -7,7 +7,7 @@ use crate::json;
 #[derive(Clone, Copy)]
 pub(super) struct TextPosition {
     /// The number of the current line, starting at 1.
-    pub(crate) line: u64,
+    pub(super) line: u64,
     /// The number of characters that have been consumed in that line.
     characters_before: usize,
 }
@@ -16,7 +16,7 @@ impl TextPosition {
     pub(super) const START: Self = Self { line: 1, characters_before: 0 };
 
     /// Returns the column of the next character, starting at 1.
-    pub(crate) const fn column(self) -> usize {
+    pub(super) const fn column(self) -> usize {
         self.characters_before + 1
     }
 
@@ -31,7 +31,7 @@ impl TextPosition {
     }
 
     /// Moves past `bytes` and returns them as text. If they are not UTF-8, only the line advances.
-    pub(crate) fn advance<'a>(&mut self, bytes: &'a [u8]) -> Option<&'a str> {
+    pub(super) fn advance<'a>(&mut self, bytes: &'a [u8]) -> Option<&'a str> {
         self.line += memchr::memchr_iter(b'\n', bytes).count() as u64;
 
         let text = str::from_utf8(bytes).ok()?;
@@ -48,7 +48,7 @@ impl TextPosition {
     }
 
     /// Describes an error in a value that starts at this position, and names its column.
-    pub(crate) fn describe(self, value: &str, error: &serde_json::Error) -> String {
+    pub(super) fn describe(self, value: &str, error: &serde_json::Error) -> String {
         let explanation =
             json::explain_syntax_error(value, error, |before| self.column_of(error, before));
         if let Some(explanation) = explanation {

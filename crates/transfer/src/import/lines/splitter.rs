@@ -56,23 +56,23 @@ pub(super) enum SplitResult {
 }
 
 impl<'r> RecordSplitter<'r> {
-    pub(crate) const fn new(reader: &'r mut dyn BufRead) -> Self {
+    pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
         Self { reader, mode: SplitMode::Undetected, raw: Vec::new(), content_start: 0 }
     }
 
     /// Returns all bytes of the most recently read record.
-    pub(crate) fn raw(&self) -> &[u8] {
+    pub(super) fn raw(&self) -> &[u8] {
         &self.raw
     }
 
     /// Returns the content of the most recently read record.
-    pub(crate) fn text(&self) -> &[u8] {
+    pub(super) fn text(&self) -> &[u8] {
         let text = self.raw.get(self.content_start..).unwrap_or_default();
         if matches!(self.mode, SplitMode::Items(_)) { array::without_separator(text) } else { text }
     }
 
     /// Reads the next record.
-    pub(crate) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
+    pub(super) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
         if self.raw.capacity() > BUFFER_RETAINED_BYTES {
             self.raw = Vec::new();
         }

@@ -20,8 +20,10 @@ use crate::{
     NamedKey,
     import::{
         batcher::Batcher,
-        record::{ParsedLine, SourceRecord, display::display_key},
-        sender::libraries::describe_library,
+        record::{
+            ParsedLine, SourceRecord,
+            display::{describe_library, display_key},
+        },
     },
 };
 

@@ -28,7 +28,7 @@ const BAD_REQUEST: u16 = 400;
 /// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
 /// elements of the earlier lines. With `AppendPlan::Omit`, nothing is sent, because the
 /// collection is already being skipped.
-pub(crate) async fn send_append(
+pub(super) async fn send_append(
     sender: &RetryingSender,
     batch: &ImportBatch,
     request: &AppendRequest,

@@ -19,7 +19,7 @@ pub(super) struct InFlightBatches {
 }
 
 impl InFlightBatches {
-    pub(crate) fn new(restores_metadata: bool) -> Self {
+    pub(super) fn new(restores_metadata: bool) -> Self {
         Self { restores_metadata, ..Self::default() }
     }
 
@@ -45,7 +45,7 @@ impl InFlightBatches {
         batch.keys.iter().all(|key| !self.key_hashes.contains(key))
     }
 
-    pub(crate) fn add(&mut self, batch: &ImportBatch) {
+    pub(super) fn add(&mut self, batch: &ImportBatch) {
         self.count += 1;
         if batch.is_large() {
             self.large_count += 1;
@@ -54,7 +54,7 @@ impl InFlightBatches {
         self.key_hashes.extend(&batch.keys);
     }
 
-    pub(crate) fn remove(&mut self, batch: &ImportBatch) {
+    pub(super) fn remove(&mut self, batch: &ImportBatch) {
         self.count -= 1;
         if batch.is_large() {
             self.large_count -= 1;

@@ -5,8 +5,11 @@
 //!   is sent again without those items. A restore (`--with-metadata`) first returns them to the
 //!   caller to be saved.
 
+use std::borrow::Cow;
+
+use kvstore_client::EncodedItems;
+
 use super::{
-    batch_part::BatchPart,
     error::SendError,
     rejection::{RejectedLine, rejected_lines},
     retrying::{Delivery, RetryingSender, SendResult},
@@ -15,6 +18,15 @@ use crate::{
     fitting::is_body_too_large,
     import::batch::{ImportBatch, OnInvalid},
 };
+
+/// The items of a batch that are sent in one request.
+struct BatchPart<'a> {
+    items: Cow<'a, EncodedItems>,
+    /// The line number of each item.
+    lines: Vec<u64>,
+    /// Whether the part results from halving a request that was too large.
+    is_divided: bool,
+}
 
 /// The server's response to one part of a batch, unless that response stops the import.
 enum PartOutcome {
@@ -110,4 +122,40 @@ async fn send_part(
     }
 
     Err(SendError::Server(error, part.lines.clone()))
+}
+
+impl<'a> BatchPart<'a> {
+    /// Returns all items of a batch, except for those on `skipped_lines`.
+    fn whole(batch: &'a ImportBatch, skipped_lines: &[u64]) -> Self {
+        let items = Cow::Borrowed(&batch.items);
+        let whole = Self { items, lines: batch.lines.clone(), is_divided: false };
+        if skipped_lines.is_empty() {
+            return whole;
+        }
+        whole.keep_lines(|line| !skipped_lines.contains(&line))
+    }
+
+    /// Returns the line number of the middle item, or `None` if the part is empty.
+    fn middle_line(&self) -> Option<u64> {
+        self.lines.get(self.lines.len() / 2).copied()
+    }
+
+    /// Divides the part into two halves. The second half starts with `middle_line`.
+    fn split_before(&self, middle_line: u64) -> (Self, Self) {
+        let first_half = self.keep_lines(|line| line < middle_line);
+        let second_half = self.keep_lines(|line| line >= middle_line);
+        (Self { is_divided: true, ..first_half }, Self { is_divided: true, ..second_half })
+    }
+
+    fn without_rejected(&self, rejected: &[RejectedLine]) -> Self {
+        self.keep_lines(|line| rejected.iter().all(|rejection| rejection.line != line))
+    }
+
+    /// Returns a copy with only the items whose line numbers match `is_kept`.
+    fn keep_lines(&self, is_kept: impl Fn(u64) -> bool) -> Self {
+        let items =
+            self.items.filter(|index| self.lines.get(index).is_none_or(|line| is_kept(*line)));
+        let lines = self.lines.iter().copied().filter(|line| is_kept(*line)).collect();
+        Self { items: Cow::Owned(items), lines, is_divided: self.is_divided }
+    }
 }

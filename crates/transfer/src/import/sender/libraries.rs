@@ -11,10 +11,10 @@ use super::{
     rejection::RejectedLine,
     retrying::{Delivery, RetryingSender, SendResult},
 };
-use crate::{import::batch::ImportBatch, stored_libraries::store_libraries};
-
-/// A message shows at most this many characters of a library's first line.
-const HEADER_CHARS_MAX: usize = 80;
+use crate::{
+    import::{batch::ImportBatch, record::display::describe_library},
+    stored_libraries::store_libraries,
+};
 
 pub(super) async fn send_libraries(
     sender: &RetryingSender,
@@ -41,11 +41,4 @@ pub(super) async fn send_libraries(
         }
     }
     Ok(SendResult { rejected, needs_resend: false })
-}
-
-/// Names a library by its first line.
-pub(crate) fn describe_library(code: &str) -> String {
-    let header = code.lines().next().unwrap_or_default();
-    let header: String = header.chars().take(HEADER_CHARS_MAX).collect();
-    format!("the function library {header:?}")
 }

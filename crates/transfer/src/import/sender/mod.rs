@@ -5,12 +5,11 @@
 //! `libraries.rs`, which all make their requests through `retrying.rs`.
 
 mod append;
-mod batch_part;
 pub(super) mod error;
 mod in_flight;
 mod items;
-pub(super) mod libraries;
+mod libraries;
 pub(super) mod main_loop;
 pub(super) mod rejection;
-pub(super) mod retrying;
+mod retrying;
 mod stored_prefix;

@@ -23,31 +23,31 @@ use crate::{
 const HASH_DIGITS: usize = 16;
 
 /// Sends individual batches, using the client and settings shared by the whole import.
-pub(crate) struct RetryingSender {
-    pub(crate) client: Client,
+pub(super) struct RetryingSender {
+    pub(super) client: Client,
     outage: OutageTracker,
-    pub(crate) on_invalid: OnInvalid,
+    pub(super) on_invalid: OnInvalid,
     /// The prefix of the idempotency keys.
     idempotency_prefix: String,
     /// For a restore, the revision from the last response, which the next request must include. It
     /// is `None` for any other import.
     applied_revision: Option<AtomicU64>,
     /// Cancels any wait between retries.
-    pub(crate) stop: CancellationToken,
+    pub(super) stop: CancellationToken,
 }
 
 /// The result of sending a batch. The items that the server did not reject were stored,
 /// unless `needs_resend` is set.
 #[derive(Default)]
-pub(crate) struct SendResult {
-    pub(crate) rejected: Vec<RejectedLine>,
+pub(super) struct SendResult {
+    pub(super) rejected: Vec<RejectedLine>,
     /// Set if a restore stopped at the rejected items. The caller must save the rejected lines in
     /// the state and then resend the remaining items.
-    pub(crate) needs_resend: bool,
+    pub(super) needs_resend: bool,
 }
 
 /// The outcome of a request after all retries.
-pub(crate) enum Delivery {
+pub(super) enum Delivery {
     Applied,
     Failed(ClientError),
     /// The import was stopped while it was waiting to retry.
@@ -55,7 +55,7 @@ pub(crate) enum Delivery {
 }
 
 impl RetryingSender {
-    pub(crate) fn new(
+    pub(super) fn new(
         client: Client,
         outage: OutageTracker,
         on_invalid: OnInvalid,
@@ -73,13 +73,13 @@ impl RetryingSender {
     }
 
     /// For a restore with metadata, returns the revision that the next request must include.
-    pub(crate) fn applied_revision(&self) -> Option<u64> {
+    pub(super) fn applied_revision(&self) -> Option<u64> {
         self.applied_revision
             .as_ref()
             .map(|applied_revision| applied_revision.load(Ordering::Acquire))
     }
 
-    pub(crate) const fn is_restore(&self) -> bool {
+    pub(super) const fn is_restore(&self) -> bool {
         self.applied_revision.is_some()
     }
 
@@ -87,13 +87,13 @@ impl RetryingSender {
     ///
     /// A resumed import derives the same key, so the server does not apply the request twice: the
     /// prefix is saved in the state file, and a batch's offset and hash depend only on the input.
-    pub(crate) fn idempotency_key(&self, batch: &ImportBatch, request_number: usize) -> String {
+    pub(super) fn idempotency_key(&self, batch: &ImportBatch, request_number: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
         format!("{}-{}-{hash}-{request_number}", self.idempotency_prefix, batch.range.from)
     }
 
     /// Sends a request, and retries it while the server is unavailable.
-    pub(crate) async fn send_with_retries<T, F>(&self, send: impl Fn() -> F) -> Delivery
+    pub(super) async fn send_with_retries<T, F>(&self, send: impl Fn() -> F) -> Delivery
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -124,7 +124,7 @@ impl RetryingSender {
     }
 
     /// Sends items without retrying. A restore also records the revision for its next request.
-    pub(crate) async fn send_items_once(
+    pub(super) async fn send_items_once(
         &self,
         items: &EncodedItems,
         key: &str,
@@ -162,6 +162,6 @@ impl Delivery {
     }
 }
 
-pub(crate) fn parse_key(key: &str) -> Result<IdempotencyKey, ClientError> {
+pub(super) fn parse_key(key: &str) -> Result<IdempotencyKey, ClientError> {
     IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }

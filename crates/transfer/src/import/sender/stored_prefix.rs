@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(super) struct StoredPrefix {
-    pub(crate) state: ImportState,
+    pub(super) state: ImportState,
     file: Option<ResumeFile>,
     /// The sequence number of the first batch after the prefix.
     first_unstored_sequence: u64,
@@ -30,7 +30,7 @@ struct StoredBatch {
 }
 
 impl StoredPrefix {
-    pub(crate) const fn new(state: ImportState, file: Option<ResumeFile>) -> Self {
+    pub(super) const fn new(state: ImportState, file: Option<ResumeFile>) -> Self {
         Self {
             state,
             file,
@@ -42,7 +42,7 @@ impl StoredPrefix {
 
     /// Records a stored batch. `newly_rejected` counts the items that the server rejected, apart
     /// from those that the state already lists as skipped.
-    pub(crate) fn add(&mut self, sequence: u64, batch: Box<ImportBatch>, newly_rejected: usize) {
+    pub(super) fn add(&mut self, sequence: u64, batch: Box<ImportBatch>, newly_rejected: usize) {
         let rejected_earlier = self.state.skipped_lines(&batch.range).len();
         let rejected = (newly_rejected + rejected_earlier) as u64;
         self.completed_early.insert(sequence, StoredBatch { batch, rejected });
@@ -66,12 +66,12 @@ impl StoredPrefix {
         self.state.mark_stored(batch.range, batch.totals, rejected);
     }
 
-    pub(crate) fn amount(&self) -> ProgressAmount {
+    pub(super) fn amount(&self) -> ProgressAmount {
         ProgressAmount { entries: self.state.totals().entries, bytes: self.bytes_read }
     }
 
     /// Saves the state, if there is a state file.
-    pub(crate) fn save(&self) -> anyhow::Result<()> {
+    pub(super) fn save(&self) -> anyhow::Result<()> {
         match &self.file {
             Some(file) => self.state.save(file),
             None => Ok(()),

@@ -1,5 +1,16 @@
-//! Builds a JSON document from the field columns of a CSV row. In an export, the row's `guard` cell
-//! has a *hint* with the exact JSON of each field that its cell cannot represent.
+//! Builds a JSON document from the field columns of a CSV row.
+//!
+//! A cell alone does not always determine its field. For example, `12.5` may be a number or a
+//! string, and an empty cell may be `null` or an absent field. For such fields, `export --columns`
+//! writes the exact JSON to the row's `guard` cell as a [hint](crate::table):
+//!
+//! ```text
+//! name   price   note   kv:guard                       document
+//! tea    12.5           {"price":12.50,"note":null}    {"name":"tea","price":12.50,"note":null}
+//! ```
+//!
+//! A hint's value is used only while the cell still matches it, so a user's edits are kept. Files
+//! from other programs have no hints.
 
 use foldhash::HashMap;
 
@@ -19,20 +30,13 @@ pub(super) fn document(
     layout: &ColumnLayout<'_>,
     row: &CsvRow<'_>,
 ) -> Result<Option<String>, String> {
-    let mut hints = RawFields::default();
-    if let Some(json) = row.field_hints()
-        && let Some(guard_column) = layout.reserved.guard
-    {
-        hints = RawFields::parse(json).ok_or_else(|| {
-            layout.header.cell_error(guard_column, "the hints are not a valid JSON object")
-        })?;
-    }
-    let hints: HashMap<_, _> =
+    let hints = parse_field_hints(layout, row)?;
+    let hint_by_field: HashMap<_, _> =
         hints.0.iter().map(|(name, hint)| (name.as_str(), hint.get())).collect();
 
     let mut fields = Vec::new();
     for column in &layout.fields {
-        let hint = hints.get(column.name.as_str()).copied();
+        let hint = hint_by_field.get(column.name.as_str()).copied();
         let field = field_json(layout, column, row.cell(Some(column.at)), hint)
             .map_err(|reason| layout.header.cell_error(column.at, &reason))?;
         if let Some(field) = field {
@@ -40,10 +44,10 @@ pub(super) fn document(
         }
     }
 
-    // In a file that has both kinds of columns, a row without any field or field hint takes its
-    // value from the `value` cell.
+    // An export can also have a `value` column, for the entries that do not fit the field columns.
+    // A row without any field or field hint takes its value from there.
     if let Some(value_column) = layout.reserved.value {
-        if fields.is_empty() && hints.is_empty() {
+        if fields.is_empty() && hint_by_field.is_empty() {
             return Ok(None);
         }
         if !row.cell(layout.reserved.value).is_empty() {
@@ -55,6 +59,19 @@ pub(super) fn document(
     }
 
     Ok(Some(json::object(fields)))
+}
+
+/// Returns the exact JSON that the export recorded for some of the row's fields, by field name.
+fn parse_field_hints<'a>(
+    layout: &ColumnLayout<'_>,
+    row: &'a CsvRow<'_>,
+) -> Result<RawFields<'a>, String> {
+    let Some(json) = row.field_hints() else { return Ok(RawFields::default()) };
+    let Some(guard_column) = layout.reserved.guard else { return Ok(RawFields::default()) };
+
+    RawFields::parse(json).ok_or_else(|| {
+        layout.header.cell_error(guard_column, "the hints are not a valid JSON object")
+    })
 }
 
 /// Converts a cell to the JSON of a document field. Returns `None` if the field is absent.

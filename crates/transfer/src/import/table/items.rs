@@ -59,7 +59,7 @@ impl ColumnLayout<'_> {
 
     fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
-        // A `guard` column, which holds kvstore's hints for undoing escapes, marks the file as an
+        // A `guard` column marks the file as an
         // export. In an export, surrounding whitespace is part of the key.
         let key = if self.reserved.guard.is_some() { &cell } else { cell.trim() };
 

@@ -1,12 +1,5 @@
-//! Provides access to the cells of a CSV row and removes the escapes that an export added.
-//!
-//! An escape is an apostrophe that keeps a spreadsheet from interpreting text. The row's `guard`
-//! cell has hints about the other cells. For the cell named `value`, they are:
-//!
-//! - `value`: the cell starts with an escape.
-//! - `value-inner`: the cell has escapes after separators.
-//! - `value-length:N`: the unescaped text had N UTF-16 units when it was exported.
-//! - `value:12.50`: the exact text of the exported number.
+//! Provides access to the cells of a CSV row. It follows the row's [hints](crate::table) to remove
+//! the escapes that an export added.
 
 use super::header::{CsvHeader, CsvKind};
 use crate::table::{

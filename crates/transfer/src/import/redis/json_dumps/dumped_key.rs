@@ -1,5 +1,5 @@
-//! Parses the JSON object that a dump tool writes for one Redis key. redis-dump writes an *item*,
-//! which includes the key's name. redis-dump-load writes a *wrapper*, which does not.
+//! Parses the JSON object that a [dump tool](super) writes for one Redis key. The object includes
+//! the key's name if it comes from redis-dump, but not if it comes from redis-dump-load.
 
 use kvstore_types::CollectionKind;
 use serde::{Deserialize, de::IgnoredAny};

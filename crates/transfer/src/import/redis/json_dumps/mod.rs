@@ -1,9 +1,9 @@
 //! Reads the JSON files of two dump tools, which have different layouts:
 //!
-//! - redis-dump writes one *item* for each key, such as
+//! - redis-dump writes an object for each key, which resembles an [item](crate::import), such as
 //!   `{"db": 0, "key": "a", "type": "string", "value": "x"}`.
-//! - redis-dump-load writes one *map* with a field for each key, such as
-//!   `{"a": {"type": "string", "value": "x"}}`. The object around each value is a *wrapper*.
+//! - redis-dump-load writes one map with a [wrapper](crate::import::detect::wrapped_map) around each
+//!   value, such as `{"a": {"type": "string", "value": "x"}}`.
 
 mod detect;
 mod dumped_key;
