@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
 
-use super::values::read_string;
+use super::strings::values::read_string;
 use crate::{
     data::hyperloglog::HyperLogLog,
     error::CommandError,

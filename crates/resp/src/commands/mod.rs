@@ -21,82 +21,23 @@
 //!
 //! The number that a row passes to `counters`, 1 or -1, says whether the command adds or subtracts.
 
-mod bit_integer;
-mod bitfield;
 mod bitmaps;
-mod client;
-mod collection_scan;
+mod clients;
 mod collections;
-mod command_info;
-mod config;
-mod counters;
-mod counts;
-mod expiration;
-mod expiry;
-mod field_access;
-mod field_access_options;
-mod field_expire_options;
-mod field_options;
-mod field_ttls;
-mod flush;
-mod functions;
 mod geo;
-mod groups;
-mod hash_access;
-mod hash_editor;
-mod hash_listings;
-mod hash_lookups;
-mod hash_reader;
 mod hashes;
 mod hyperloglogs;
-mod info;
-mod info_constants;
-mod info_process;
-mod key_pages;
 mod keys;
-mod lcs;
-mod list_pops;
-mod list_search;
 mod lists;
-mod matching_names;
-mod memory_usage;
-mod multi_pop;
-mod object;
-mod other_clients;
-mod publish;
-mod random_sample;
-mod range_replies;
-mod ranks;
-mod reply_limit;
-mod scan;
-mod scan_options;
-mod script_admin;
-mod scripts;
+mod options;
+mod pubsub;
+mod scripting;
 mod server;
-mod set_algebra;
-mod set_options;
 mod sets;
-mod slow_log;
 mod sort;
-mod sorted_add;
-mod sorted_algebra;
-mod sorted_bounds;
-mod sorted_combination;
-mod sorted_range_options;
-mod sorted_ranges;
 mod sorted_sets;
-mod stream_ids;
-mod stream_options;
-mod stream_ranges;
-pub(crate) mod stream_reads;
 mod streams;
-mod string_puts;
-mod string_ranges;
 mod strings;
-mod timeouts;
-mod tracking;
-mod type_filter;
-mod values;
 
 use std::sync::LazyLock;
 
@@ -105,20 +46,29 @@ use kvstore_service::{MemberUse, ReadRequirement};
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{
+    collections::{
+        multi_pop::PopMode,
+        ranks::Direction::{Forward, Reverse},
+    },
     geo::search_options::SearchCommand,
+    hashes::field_ttls,
     lists::{
         IfMissing,
         ListEnd::{Left, Right},
     },
-    multi_pop::PopMode,
-    ranks::Direction::{Forward, Reverse},
-    sorted_algebra::{
-        SetOutput::{Card, Members, Store},
-        combine,
+    options::{expire_time, timeouts},
+    sorted_sets::{
+        algebra::{
+            SetOutput::{Card, Members, Store},
+            combine,
+        },
+        bounds::RangeBy,
+        combination::SetOperator::{Diff, Inter, Union},
     },
-    sorted_bounds::RangeBy,
-    sorted_combination::SetOperator::{Diff, Inter, Union},
-    stream_reads::{ReadCommand, StreamRead},
+    streams::{
+        groups,
+        read_options::{ReadCommand, StreamRead},
+    },
 };
 use crate::{
     error::CommandError,
@@ -132,7 +82,9 @@ use crate::{
     protocol::reply::Reply,
 };
 
-pub(crate) use self::{flush::flushed_databases, info::KeyCounts};
+pub(crate) use self::{
+    keys::flush::flushed_databases, server::info::KeyCounts, streams::read_options as stream_reads,
+};
 
 pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =
     LazyLock::new(|| CommandTable::new(SPECS));
@@ -159,37 +111,37 @@ macro_rules! commands {
 const SPECS: &[CommandSpec] = commands! {
     "get"           2 Get      First    Bytes   [Lookup] strings::get;
     "set"          -3 Write    First    Bytes   [] strings::set,
-        needs: set_options::set_needs, puts: string_puts::set_puts;
+        needs: strings::set_options::set_needs, puts: strings::puts::set_puts;
     "setex"         4 Write    First    Nothing [] strings::setex,
-        puts: |arguments, now, put| string_puts::expiring_put(expiration::EX, arguments, now, put);
+        puts: |arguments, now, put| strings::puts::expiring_put(expire_time::EX, arguments, now, put);
     "psetex"        4 Write    First    Nothing [] strings::psetex,
-        puts: |arguments, now, put| string_puts::expiring_put(expiration::PX, arguments, now, put);
+        puts: |arguments, now, put| strings::puts::expiring_put(expire_time::PX, arguments, now, put);
     "setnx"         3 Write    First    Header  [] strings::setnx;
     "getset"        3 Write    First    Bytes   [] strings::getset;
     "getdel"        2 Write    First    Bytes   [OnlyRemoves] strings::getdel;
     "getex"        -2 Write    First    Bytes   [] strings::getex;
     "mget"         -2 Read     All      Bytes   [Lookup] strings::mget;
-    "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: string_puts::mset_puts;
+    "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: strings::puts::mset_puts;
     "msetnx"       -3 Write    Pairs    Header  [] strings::msetnx;
-    "append"        3 Write    First    Value   [] string_ranges::append;
+    "append"        3 Write    First    Value   [] strings::ranges::append;
     "strlen"        2 Read     First    Header  [] strings::strlen;
-    "getrange"      4 Read     First    Bytes   [] string_ranges::getrange;
-    "substr"        4 Read     First    Bytes   [] string_ranges::getrange;
-    "setrange"      4 Write    First    Value   [] string_ranges::setrange, steps: string_ranges::setrange_steps;
-    "lcs"          -3 Read     FirstTwo Value   [] lcs::lcs;
-    "incr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
-        patch: |arguments, _| counters::patch(1, arguments);
-    "decr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
-        patch: |arguments, _| counters::patch(-1, arguments);
-    "incrby"        3 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
-        patch: |arguments, _| counters::patch(1, arguments);
-    "decrby"        3 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
-        patch: |arguments, _| counters::patch(-1, arguments);
-    "incrbyfloat"   3 Write    First    Value   [] counters::incrbyfloat;
-    "bitfield"     -2 Write    First    Value   [] bitfield::bitfield;
-    "bitfield_ro"  -2 Read     First    Value   [] bitfield::bitfield_ro;
-    "setbit"        4 Write    First    Value   [] bitfield::single_bit;
-    "getbit"        3 Read     First    Bytes   [] bitfield::single_bit;
+    "getrange"      4 Read     First    Bytes   [] strings::ranges::getrange;
+    "substr"        4 Read     First    Bytes   [] strings::ranges::getrange;
+    "setrange"      4 Write    First    Value   [] strings::ranges::setrange, steps: strings::ranges::setrange_steps;
+    "lcs"          -3 Read     FirstTwo Value   [] strings::lcs::lcs;
+    "incr"          2 Write    First    Value   [] |context, arguments| strings::counters::increment(context, 1, arguments),
+        patch: |arguments, _| strings::counters::patch(1, arguments);
+    "decr"          2 Write    First    Value   [] |context, arguments| strings::counters::increment(context, -1, arguments),
+        patch: |arguments, _| strings::counters::patch(-1, arguments);
+    "incrby"        3 Write    First    Value   [] |context, arguments| strings::counters::increment(context, 1, arguments),
+        patch: |arguments, _| strings::counters::patch(1, arguments);
+    "decrby"        3 Write    First    Value   [] |context, arguments| strings::counters::increment(context, -1, arguments),
+        patch: |arguments, _| strings::counters::patch(-1, arguments);
+    "incrbyfloat"   3 Write    First    Value   [] strings::counters::incrbyfloat;
+    "bitfield"     -2 Write    First    Value   [] bitmaps::bitfield::bitfield;
+    "bitfield_ro"  -2 Read     First    Value   [] bitmaps::bitfield::bitfield_ro;
+    "setbit"        4 Write    First    Value   [] bitmaps::bitfield::single_bit;
+    "getbit"        3 Read     First    Bytes   [] bitmaps::bitfield::single_bit;
     "bitcount"     -2 Read     First    Value   [] bitmaps::bitcount;
     "bitpos"       -3 Read     First    Value   [] bitmaps::bitpos;
     "bitop"        -4 Write    AllButFirst Value [] bitmaps::bitop;
@@ -202,7 +154,7 @@ const SPECS: &[CommandSpec] = commands! {
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
     "type"          2 Read     First    Header  [IgnoresValue] keys::type_of;
-    "object"       -2 Read     Second   Header  [IgnoresValue] object::object, subcommands: &object::OBJECT;
+    "object"       -2 Read     Second   Header  [IgnoresValue] keys::object::object, subcommands: &keys::object::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
@@ -210,95 +162,95 @@ const SPECS: &[CommandSpec] = commands! {
     "sort"         -2 Write    FirstAndSortStore Value [] sort::sort,
         reads_undeclared: sort::has_key_patterns, only_reads: sort::only_reads;
     "sort_ro"      -2 Read     First    Value   [] sort::sort_ro, reads_undeclared: sort::has_key_patterns;
-    "randomkey"     1 Listing  None     Nothing [] scan::randomkey;
-    "keys"          2 Listing  None     Nothing [] scan::keys;
-    "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;
-    "dbsize"        1 Listing  None     Nothing [] scan::dbsize;
-    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] flush::flushdb;
-    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] flush::flushall;
+    "randomkey"     1 Listing  None     Nothing [] keys::scan::randomkey;
+    "keys"          2 Listing  None     Nothing [] keys::scan::keys;
+    "scan"         -2 Listing  None     Nothing [NodeLocal] keys::scan::scan;
+    "dbsize"        1 Listing  None     Nothing [] keys::scan::dbsize;
+    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] keys::flush::flushdb;
+    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] keys::flush::flushall;
 
-    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiration::EX, arguments),
-        patch: |arguments, now| expiry::patch(expiration::EX, arguments, now);
-    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiration::PX, arguments),
-        patch: |arguments, now| expiry::patch(expiration::PX, arguments, now);
-    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiration::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiration::PXAT, arguments);
-    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::EX, arguments);
-    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::PX, arguments);
-    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::EXAT, arguments);
-    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::PXAT, arguments);
-    "persist"       2 Write    First    Bytes   [IgnoresValue] expiry::persist;
+    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "expire", expire_time::EX, arguments),
+        patch: |arguments, now| keys::ttls::patch(expire_time::EX, arguments, now);
+    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "pexpire", expire_time::PX, arguments),
+        patch: |arguments, now| keys::ttls::patch(expire_time::PX, arguments, now);
+    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "expireat", expire_time::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "pexpireat", expire_time::PXAT, arguments);
+    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::EX, arguments);
+    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::PX, arguments);
+    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::EXAT, arguments);
+    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::PXAT, arguments);
+    "persist"       2 Write    First    Bytes   [IgnoresValue] keys::ttls::persist;
 
-    "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hset", arguments),
+    "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::writes::hset(context, "hset", arguments),
         member: (1, MemberUse::Edit);
-    "hmset"        -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hmset", arguments).map(|_| Reply::OK),
+    "hmset"        -4 Write    First    Value   [Hash] |context, arguments| hashes::writes::hset(context, "hmset", arguments).map(|_| Reply::OK),
         member: (1, MemberUse::Edit);
-    "hsetnx"        4 Write    First    Value   [Hash] hashes::hsetnx, member: (1, MemberUse::Edit);
-    "hget"          3 Read     First    Value   [Hash] hash_lookups::hget, member: (1, MemberUse::Read);
-    "hmget"        -3 Read     First    Value   [Hash] hash_lookups::hmget;
-    "hgetall"       2 Read     First    Value   [Hash] hash_listings::hgetall;
-    "hdel"         -3 Write    First    Value   [Hash OnlyRemoves] hashes::hdel, member: (1, MemberUse::Edit);
-    "hexists"       3 Read     First    Value   [Hash] hash_lookups::hexists, member: (1, MemberUse::Lookup);
-    "hlen"          2 Read     First    Value   [Hash] hash_lookups::hlen;
-    "hkeys"         2 Read     First    Value   [Hash] hash_listings::hkeys;
-    "hvals"         2 Read     First    Value   [Hash] hash_listings::hvals;
-    "hstrlen"       3 Read     First    Value   [Hash] hash_lookups::hstrlen;
-    "hrandfield"   -2 Read     First    Value   [Hash] hash_listings::hrandfield, steps: sets::srandmember_steps;
-    "hincrby"       4 Write    First    Value   [Hash] hashes::hincrby, member: (1, MemberUse::Edit);
-    "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::hincrbyfloat, member: (1, MemberUse::Edit);
-    "hscan"        -3 Read     First    Value   [Hash] hash_listings::hscan,
-        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
+    "hsetnx"        4 Write    First    Value   [Hash] hashes::writes::hsetnx, member: (1, MemberUse::Edit);
+    "hget"          3 Read     First    Value   [Hash] hashes::lookups::hget, member: (1, MemberUse::Read);
+    "hmget"        -3 Read     First    Value   [Hash] hashes::lookups::hmget;
+    "hgetall"       2 Read     First    Value   [Hash] hashes::listings::hgetall;
+    "hdel"         -3 Write    First    Value   [Hash OnlyRemoves] hashes::writes::hdel, member: (1, MemberUse::Edit);
+    "hexists"       3 Read     First    Value   [Hash] hashes::lookups::hexists, member: (1, MemberUse::Lookup);
+    "hlen"          2 Read     First    Value   [Hash] hashes::lookups::hlen;
+    "hkeys"         2 Read     First    Value   [Hash] hashes::listings::hkeys;
+    "hvals"         2 Read     First    Value   [Hash] hashes::listings::hvals;
+    "hstrlen"       3 Read     First    Value   [Hash] hashes::lookups::hstrlen;
+    "hrandfield"   -2 Read     First    Value   [Hash] hashes::listings::hrandfield, steps: sets::srandmember_steps;
+    "hincrby"       4 Write    First    Value   [Hash] hashes::writes::hincrby, member: (1, MemberUse::Edit);
+    "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::writes::hincrbyfloat, member: (1, MemberUse::Edit);
+    "hscan"        -3 Read     First    Value   [Hash] hashes::listings::hscan,
+        steps: collections::scan::scan_steps, is_slow: collections::scan::has_long_pattern;
 
-    "hexpire"      -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpire", expiration::EX, arguments),
-        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hpexpire"     -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpire", expiration::PX, arguments),
-        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hexpireat"    -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpireat", expiration::EXAT, arguments),
-        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hpexpireat"   -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpireat", expiration::PXAT, arguments),
-        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "httl"         -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::EX, arguments),
+    "hexpire"      -6 Write    First    Value   [Hash] |context, arguments| field_ttls::expire::hexpire(context, "hexpire", expire_time::EX, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "hpexpire"     -6 Write    First    Value   [Hash] |context, arguments| field_ttls::expire::hexpire(context, "hpexpire", expire_time::PX, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "hexpireat"    -6 Write    First    Value   [Hash] |context, arguments| field_ttls::expire::hexpire(context, "hexpireat", expire_time::EXAT, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "hpexpireat"   -6 Write    First    Value   [Hash] |context, arguments| field_ttls::expire::hexpire(context, "hpexpireat", expire_time::PXAT, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "httl"         -5 Read     First    Value   [Hash] |context, arguments| field_ttls::expire::httl(context, expire_time::EX, arguments),
         member: (3, MemberUse::Lookup);
-    "hpttl"        -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::PX, arguments),
+    "hpttl"        -5 Read     First    Value   [Hash] |context, arguments| field_ttls::expire::httl(context, expire_time::PX, arguments),
         member: (3, MemberUse::Lookup);
-    "hexpiretime"  -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::EXAT, arguments),
+    "hexpiretime"  -5 Read     First    Value   [Hash] |context, arguments| field_ttls::expire::httl(context, expire_time::EXAT, arguments),
         member: (3, MemberUse::Lookup);
-    "hpexpiretime" -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::PXAT, arguments),
+    "hpexpiretime" -5 Read     First    Value   [Hash] |context, arguments| field_ttls::expire::httl(context, expire_time::PXAT, arguments),
         member: (3, MemberUse::Lookup);
-    "hpersist"     -5 Write    First    Value   [Hash] field_ttls::hpersist,
-        member: (3, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hsetex"       -6 Write    First    Value   [Hash] field_access::hsetex,
-        member: (5, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hgetex"       -5 Write    First    Value   [Hash] field_access::hgetex,
-        member: (5, MemberUse::Read), steps: field_ttls::move_steps;
-    "hgetdel"      -5 Write    First    Value   [Hash OnlyRemoves] field_access::hgetdel, member: (3, MemberUse::Read);
+    "hpersist"     -5 Write    First    Value   [Hash] field_ttls::expire::hpersist,
+        member: (3, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "hsetex"       -6 Write    First    Value   [Hash] field_ttls::get_and_set::hsetex,
+        member: (5, MemberUse::Edit), steps: field_ttls::expire::move_steps;
+    "hgetex"       -5 Write    First    Value   [Hash] field_ttls::get_and_set::hgetex,
+        member: (5, MemberUse::Read), steps: field_ttls::expire::move_steps;
+    "hgetdel"      -5 Write    First    Value   [Hash OnlyRemoves] field_ttls::get_and_set::hgetdel, member: (3, MemberUse::Read);
 
     "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Create, arguments);
     "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Create, arguments);
     "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Skip, arguments);
     "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Skip, arguments);
-    "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| list_pops::pop(context, Left, arguments);
-    "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| list_pops::pop(context, Right, arguments);
+    "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pops::pop(context, Left, arguments);
+    "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pops::pop(context, Right, arguments);
     "llen"              2 Read     First        Value [] |context, arguments| collections::length(context, List, arguments);
     "lindex"            3 Read     First        Value [] lists::lindex;
     "lrange"            4 Read     First        Value [] lists::lrange;
-    "lpos"             -3 Read     First        Value [] list_search::lpos;
+    "lpos"             -3 Read     First        Value [] lists::search::lpos;
     "lset"              4 Write    First        Value [] lists::lset;
-    "linsert"           5 Write    First        Value [] list_search::linsert;
-    "lrem"              4 Write    First        Value [OnlyRemoves] list_search::lrem;
+    "linsert"           5 Write    First        Value [] lists::search::linsert;
+    "lrem"              4 Write    First        Value [OnlyRemoves] lists::search::lrem;
     "ltrim"             4 Write    First        Value [RemovesRange OnlyRemoves] lists::ltrim;
-    "lmove"             5 Write    FirstTwo     Value [] list_pops::lmove;
-    "rpoplpush"         3 Write    FirstTwo     Value [] list_pops::rpoplpush;
-    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| list_pops::multi_pop(context, PopMode::Immediate, arguments);
-    "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| list_pops::blocking_pop(context, Left, arguments),
+    "lmove"             5 Write    FirstTwo     Value [] lists::pops::lmove;
+    "rpoplpush"         3 Write    FirstTwo     Value [] lists::pops::rpoplpush;
+    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| lists::pops::multi_pop(context, PopMode::Immediate, arguments);
+    "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::pops::blocking_pop(context, Left, arguments),
         waits: |arguments| timeouts::wait(List, arguments.last());
-    "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| list_pops::blocking_pop(context, Right, arguments),
+    "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::pops::blocking_pop(context, Right, arguments),
         waits: |arguments| timeouts::wait(List, arguments.last());
-    "blmove"            6 Blocking FirstTwo     Value [] list_pops::lmove,
+    "blmove"            6 Blocking FirstTwo     Value [] lists::pops::lmove,
         waits: |arguments| timeouts::wait(List, arguments.last());
-    "brpoplpush"        4 Blocking FirstTwo     Value [] list_pops::rpoplpush,
+    "brpoplpush"        4 Blocking FirstTwo     Value [] lists::pops::rpoplpush,
         waits: |arguments| timeouts::wait(List, arguments.last());
-    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| list_pops::multi_pop(context, PopMode::Blocking, arguments),
+    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| lists::pops::multi_pop(context, PopMode::Blocking, arguments),
         waits: |arguments| timeouts::wait(List, arguments.first());
 
     "sadd"             -3 Write    First        Value [] sets::sadd, member: (1, MemberUse::Lookup);
@@ -310,20 +262,20 @@ const SPECS: &[CommandSpec] = commands! {
     "spop"             -2 Write    First        Value [OnlyRemoves] sets::spop;
     "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: sets::srandmember_steps;
     "smove"             4 Write    FirstTwo     Value [] sets::smove;
-    "sunion"           -2 Read     All          Value [] set_algebra::sunion;
-    "sinter"           -2 Read     All          Value [] set_algebra::sinter;
-    "sdiff"            -2 Read     All          Value [] set_algebra::sdiff;
-    "sunionstore"      -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sunion, arguments);
-    "sinterstore"      -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sinter, arguments);
-    "sdiffstore"       -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sdiff, arguments);
-    "sintercard"       -3 Read     CountedFirst Value [] set_algebra::sintercard;
-    "smembers"          2 Read     First        Value [] set_algebra::sunion;
-    "sscan"            -3 Read     First        Value [] |context, arguments| collection_scan::scan(context, Set, arguments),
-        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
+    "sunion"           -2 Read     All          Value [] sets::algebra::sunion;
+    "sinter"           -2 Read     All          Value [] sets::algebra::sinter;
+    "sdiff"            -2 Read     All          Value [] sets::algebra::sdiff;
+    "sunionstore"      -3 Write    All          Value [] |context, arguments| sets::algebra::store_result(context, sets::algebra::sunion, arguments);
+    "sinterstore"      -3 Write    All          Value [] |context, arguments| sets::algebra::store_result(context, sets::algebra::sinter, arguments);
+    "sdiffstore"       -3 Write    All          Value [] |context, arguments| sets::algebra::store_result(context, sets::algebra::sdiff, arguments);
+    "sintercard"       -3 Read     CountedFirst Value [] sets::algebra::sintercard;
+    "smembers"          2 Read     First        Value [] sets::algebra::sunion;
+    "sscan"            -3 Read     First        Value [] |context, arguments| collections::scan::scan(context, Set, arguments),
+        steps: collections::scan::scan_steps, is_slow: collections::scan::has_long_pattern;
 
-    "zadd"             -4 Write    First        Value [] sorted_add::zadd,
+    "zadd"             -4 Write    First        Value [] sorted_sets::add::zadd,
         member: (2, MemberUse::Edit);
-    "zincrby"           4 Write    First        Value [] sorted_add::zincrby,
+    "zincrby"           4 Write    First        Value [] sorted_sets::add::zincrby,
         member: (2, MemberUse::Edit);
     "zrem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, SortedSet, arguments),
         member: (1, MemberUse::Edit);
@@ -334,26 +286,26 @@ const SPECS: &[CommandSpec] = commands! {
         member: (1, MemberUse::Edit);
     "zrevrank"         -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, Reverse, arguments),
         member: (1, MemberUse::Edit);
-    "zscan"            -3 Read     First        Value [] |context, arguments| collection_scan::scan(context, SortedSet, arguments),
-        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
+    "zscan"            -3 Read     First        Value [] |context, arguments| collections::scan::scan(context, SortedSet, arguments),
+        steps: collections::scan::scan_steps, is_slow: collections::scan::has_long_pattern;
     "zpopmin"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Forward, arguments);
     "zpopmax"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Reverse, arguments);
     "bzpopmin"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Forward, arguments),
         waits: |arguments| timeouts::wait(SortedSet, arguments.last());
     "bzpopmax"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Reverse, arguments),
         waits: |arguments| timeouts::wait(SortedSet, arguments.last());
-    "zcount"            4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
-    "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
-    "zrange"           -4 Read     First        Value [] sorted_ranges::zrange;
-    "zrevrange"        -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Rank, Reverse, arguments);
-    "zrangebyscore"    -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Score, Forward, arguments);
-    "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Score, Reverse, arguments);
-    "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Member, Forward, arguments);
-    "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Member, Reverse, arguments);
-    "zremrangebyrank"   4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
-    "zremrangebyscore"  4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
-    "zremrangebylex"    4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
-    "zrangestore"      -5 Write    FirstTwo     Value [] sorted_ranges::zrangestore;
+    "zcount"            4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zcount(context, RangeBy::Score, arguments);
+    "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zcount(context, RangeBy::Member, arguments);
+    "zrange"           -4 Read     First        Value [] sorted_sets::ranges::zrange;
+    "zrevrange"        -4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zrange_by(context, RangeBy::Rank, Reverse, arguments);
+    "zrangebyscore"    -4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zrange_by(context, RangeBy::Score, Forward, arguments);
+    "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zrange_by(context, RangeBy::Score, Reverse, arguments);
+    "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zrange_by(context, RangeBy::Member, Forward, arguments);
+    "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_sets::ranges::zrange_by(context, RangeBy::Member, Reverse, arguments);
+    "zremrangebyrank"   4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_sets::ranges::zremrange(context, RangeBy::Rank, arguments);
+    "zremrangebyscore"  4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_sets::ranges::zremrange(context, RangeBy::Score, arguments);
+    "zremrangebylex"    4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_sets::ranges::zremrange(context, RangeBy::Member, arguments);
+    "zrangestore"      -5 Write    FirstTwo     Value [] sorted_sets::ranges::zrangestore;
     "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
     "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Immediate, arguments);
     "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Blocking, arguments),
@@ -388,9 +340,9 @@ const SPECS: &[CommandSpec] = commands! {
     "xsetid"           -3 Write    First        Value [] streams::xsetid;
     "xdel"             -3 Write    First        Value [OnlyRemoves] streams::xdel;
     "xlen"              2 Read     First        Value [] |context, arguments| collections::length(context, Stream, arguments);
-    "xrange"           -4 Read     First        Value [] |context, arguments| stream_ranges::xrange(context, Forward, arguments);
-    "xrevrange"        -4 Read     First        Value [] |context, arguments| stream_ranges::xrange(context, Reverse, arguments);
-    "xread"            -4 Blocking Streams      Value [] stream_ranges::xread,
+    "xrange"           -4 Read     First        Value [] |context, arguments| streams::ranges::xrange(context, Forward, arguments);
+    "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::ranges::xrange(context, Reverse, arguments);
+    "xread"            -4 Blocking Streams      Value [] streams::ranges::xread,
         waits: |arguments| StreamRead::parse(arguments, ReadCommand::Read).ok()?.wait();
     "xreadgroup"       -7 Blocking GroupStreams Value [] groups::read::xreadgroup,
         waits: |arguments| StreamRead::parse(arguments, ReadCommand::ReadGroup).ok()?.wait();
@@ -408,14 +360,14 @@ const SPECS: &[CommandSpec] = commands! {
     "watch"        -2 Mode     All      Header  [] not_in_transaction, action: Action::Watch;
     "unwatch"       1 Session  None     Nothing [] |_, _| Ok(Reply::OK), action: Action::Unwatch;
 
-    "eval"         -3 Script   Counted  Value   [] scripts::eval;
-    "evalsha"      -3 Script   Counted  Value   [] scripts::evalsha, with_source: "eval";
-    "eval_ro"      -3 Script   Counted  Value   [] scripts::eval_ro;
-    "evalsha_ro"   -3 Script   Counted  Value   [] scripts::evalsha_ro, with_source: "eval_ro";
-    "script"       -2 Script   None     Nothing [NodeLocal] script_admin::script, subcommands: &script_admin::SCRIPT;
-    "fcall"        -3 Script   Counted  Value   [CallsFunction] functions::fcall;
-    "fcall_ro"     -3 Script   Counted  Value   [CallsFunction] functions::fcall_ro;
-    "function"     -2 Script   None     Nothing [] functions::function, subcommands: &functions::FUNCTION;
+    "eval"         -3 Script   Counted  Value   [] scripting::eval::eval;
+    "evalsha"      -3 Script   Counted  Value   [] scripting::eval::evalsha, with_source: "eval";
+    "eval_ro"      -3 Script   Counted  Value   [] scripting::eval::eval_ro;
+    "evalsha_ro"   -3 Script   Counted  Value   [] scripting::eval::evalsha_ro, with_source: "eval_ro";
+    "script"       -2 Script   None     Nothing [NodeLocal] scripting::admin::script, subcommands: &scripting::admin::SCRIPT;
+    "fcall"        -3 Script   Counted  Value   [CallsFunction] scripting::functions::fcall;
+    "fcall_ro"     -3 Script   Counted  Value   [CallsFunction] scripting::functions::fcall_ro;
+    "function"     -2 Script   None     Nothing [] scripting::functions::function, subcommands: &scripting::functions::FUNCTION;
 
     "subscribe"    -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(Channel);
     "unsubscribe"  -1 Mode     None     Nothing [] not_in_transaction, action: Action::Unsubscribe(Channel);
@@ -424,17 +376,17 @@ const SPECS: &[CommandSpec] = commands! {
     "ssubscribe"   -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(ShardChannel);
     "sunsubscribe" -1 Mode     None     Nothing [] not_in_transaction,
         action: Action::Unsubscribe(ShardChannel);
-    "publish"       3 Write    None     Nothing [Publishes] publish::publish;
-    "spublish"      3 Write    None     Nothing [Publishes] publish::publish;
-    "pubsub"       -2 Plain    None     Nothing [NodeLocal] publish::pubsub,
-        subcommands: &publish::PUBSUB, is_slow: publish::lists_channels;
+    "publish"       3 Write    None     Nothing [Publishes] pubsub::publish;
+    "spublish"      3 Write    None     Nothing [Publishes] pubsub::publish;
+    "pubsub"       -2 Plain    None     Nothing [NodeLocal] pubsub::pubsub,
+        subcommands: &pubsub::PUBSUB, is_slow: pubsub::lists_channels;
 
-    "hello"        -1 Session  None     Nothing [NoAuth Secret Handshake] client::hello;
-    "auth"         -2 Session  None     Nothing [NoAuth Secret] client::auth;
-    "select"        2 Plain    None     Nothing [Selects Unmetered] client::select;
-    "client"       -2 Session  None     Nothing [KeepsCaching] client::client, subcommands: &client::CLIENT;
-    "readonly"      1 Session  None     Nothing [] client::readonly;
-    "readwrite"     1 Session  None     Nothing [] client::readwrite;
+    "hello"        -1 Session  None     Nothing [NoAuth Secret Handshake] clients::hello;
+    "auth"         -2 Session  None     Nothing [NoAuth Secret] clients::auth;
+    "select"        2 Plain    None     Nothing [Selects Unmetered] clients::select;
+    "client"       -2 Session  None     Nothing [KeepsCaching] clients::client, subcommands: &clients::CLIENT;
+    "readonly"      1 Session  None     Nothing [] clients::readonly;
+    "readwrite"     1 Session  None     Nothing [] clients::readwrite;
     "quit"         -1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Quit;
     "reset"         1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Reset;
     "ping"         -1 Plain    None     Nothing [] server::ping, action: Action::Ping;
@@ -443,13 +395,13 @@ const SPECS: &[CommandSpec] = commands! {
     "time"          1 Plain    None     Nothing [] server::time;
     "wait"          3 Plain    None     Nothing [] server::wait;
     "waitaof"       4 Plain    None     Nothing [] server::waitaof;
-    "info"         -1 Listing  None     Nothing [NodeLocal Status] info::info,
+    "info"         -1 Listing  None     Nothing [NodeLocal Status] server::info::info,
         is_slow: |arguments| KeyCounts::from_arguments(arguments) == KeyCounts::Exact;
     "monitor"       1 Mode     None     Nothing [] not_in_transaction, action: Action::Monitor;
-    "slowlog"      -2 Plain    None     Nothing [NodeLocal Status] slow_log::slowlog, subcommands: &slow_log::SLOWLOG;
-    "memory"       -2 Read     Second   Header  [] memory_usage::memory, subcommands: &memory_usage::MEMORY;
-    "command"      -1 Plain    None     Nothing [NodeLocal] command_info::command, subcommands: &command_info::COMMAND;
-    "config"       -2 Session  None     Nothing [] config::config, subcommands: &config::CONFIG;
+    "slowlog"      -2 Plain    None     Nothing [NodeLocal Status] server::slow_log::slowlog, subcommands: &server::slow_log::SLOWLOG;
+    "memory"       -2 Read     Second   Header  [] server::memory_usage::memory, subcommands: &server::memory_usage::MEMORY;
+    "command"      -1 Plain    None     Nothing [NodeLocal] server::command_info::command, subcommands: &server::command_info::COMMAND;
+    "config"       -2 Session  None     Nothing [] server::config::config, subcommands: &server::config::CONFIG;
     "cluster"      -2 Session  None     Nothing [] |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 

@@ -2,7 +2,7 @@
 
 use kvstore_types::glob;
 
-use crate::{error::CommandError, handler::deadline::Deadline, limits::PATTERN_BYTES_MAX};
+use crate::{data::deadline::Deadline, error::CommandError, limits::PATTERN_BYTES_MAX};
 
 /// A pattern of bounded length.
 #[derive(Debug, Clone, Copy)]

@@ -12,10 +12,9 @@ use kvstore_service::{ReadRequirement, TransactionView};
 use kvstore_types::Key;
 
 use crate::{
-    data::databases::DatabaseNumber,
+    data::{databases::DatabaseNumber, deadline::Deadline},
     error::CommandError,
     handler::{
-        deadline::Deadline,
         properties::{CommandKind, CommandOptions, KeyPositions},
         run_state::RunState,
     },

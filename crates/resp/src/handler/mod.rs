@@ -3,13 +3,13 @@
 pub(crate) mod arguments;
 pub(crate) mod call;
 pub(crate) mod command;
-pub(crate) mod deadline;
 mod invoke;
 mod key_names;
-pub(crate) mod memory_meter;
 pub(crate) mod properties;
 pub(crate) mod run_state;
 mod spec;
 pub(crate) mod subcommands;
 pub(crate) mod table;
 mod tracked_reads;
+
+pub(crate) use crate::{data::deadline, node::memory_meter};

@@ -3,8 +3,8 @@
 use kvstore_service::DeletionAudit;
 
 use crate::{
-    data::hash_cache::HashCache, handler::memory_meter::MemoryMeter,
-    node::channels::CountedReceivers,
+    data::hash::cache::HashCache,
+    node::{channels::CountedReceivers, memory_meter::MemoryMeter},
 };
 
 #[derive(Default)]

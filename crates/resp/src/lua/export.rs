@@ -8,8 +8,9 @@ use mlua::{Table, Value};
 use super::{convert::format_number, quota::ScriptQuota};
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
-    handler::{command::CommandResult, memory_meter::MemoryMeter},
+    handler::command::CommandResult,
     limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
+    node::memory_meter::MemoryMeter,
     protocol::reply::Reply,
 };
 

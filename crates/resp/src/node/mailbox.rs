@@ -23,9 +23,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    handler::memory_meter::MemoryMeter,
     limits::MAILBOX_BYTES_MAX,
-    node::{metrics::OUTPUT_LIMIT_DISCONNECTS, subscriber_counts::SubscriptionKind},
+    node::{
+        memory_meter::MemoryMeter, metrics::OUTPUT_LIMIT_DISCONNECTS,
+        subscriber_counts::SubscriptionKind,
+    },
     protocol::reply::Reply,
 };
 

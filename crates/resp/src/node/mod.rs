@@ -12,6 +12,7 @@ pub(crate) mod keyspace;
 mod keyspace_events;
 pub(crate) mod lru_cache;
 pub(crate) mod mailbox;
+pub(crate) mod memory_meter;
 pub(crate) mod memory_shares;
 pub(crate) mod metrics;
 pub(crate) mod monitors;

@@ -6,7 +6,7 @@ use kvstore_service::{Collection, Element, score_key};
 
 use super::search_options::{DistanceOrder, SearchOptions, SearchRequest};
 use crate::{
-    commands::{range_replies::detached, ranks::Direction::Forward},
+    commands::collections::{range_replies::detached, ranks::Direction::Forward},
     data::geo::{area::Area, candidates::Candidates, geohash::Geohash},
     error::CommandError,
     handler::command::CommandContext,

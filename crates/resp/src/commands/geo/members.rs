@@ -8,8 +8,10 @@ use super::measures::{Unit, parse_position, position_reply};
 use crate::{
     commands::{
         collections::{open, read_members},
-        sorted_add::{AddOptions, add_scores},
-        sorted_sets::score_of,
+        sorted_sets::{
+            add::{AddOptions, add_scores},
+            score_of,
+        },
     },
     data::geo::geohash::Geohash,
     error::{CommandError, SYNTAX},

@@ -26,10 +26,12 @@ use self::{
     patterns::Pattern,
 };
 use super::{
-    collections::store,
+    collections::{
+        range_replies::detached,
+        ranks::Direction::{self, Forward, Reverse},
+        store,
+    },
     lists::NO_SORT_KEY,
-    range_replies::detached,
-    ranks::Direction::{self, Forward, Reverse},
 };
 use crate::{
     error::{CommandError, WRONG_TYPE},

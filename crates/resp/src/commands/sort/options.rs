@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{order::Comparison, patterns::Pattern};
 use crate::{
-    commands::ranks::Direction,
+    commands::collections::ranks::Direction,
     error::{CommandError, SYNTAX},
     handler::arguments::{keyword, parse_integer},
 };

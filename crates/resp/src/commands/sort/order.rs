@@ -11,7 +11,7 @@ use kvstore_service::{Collection, parse_score, score_key};
 
 use super::patterns::Pattern;
 use crate::{
-    commands::{range_replies::detached, ranks::Direction},
+    commands::collections::{range_replies::detached, ranks::Direction},
     error::CommandError,
     handler::command::CommandContext,
     limits::{SORT_BATCH_BYTES, SORT_LOOKUP_KEYS},

@@ -9,8 +9,8 @@ use kvstore_service::Collection;
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    commands::{range_replies::detached, values::type_name},
-    data::hash::is_hash,
+    commands::{collections::range_replies::detached, strings::values::type_name},
+    data::hash::document::is_hash,
     error::CommandError,
     handler::command::CommandContext,
     limits::SORT_LOOKUP_KEYS,

@@ -17,9 +17,8 @@ use super::{
     subscription::{CountedReceivers, Subscription},
 };
 use crate::{
-    data::glob::Glob,
+    data::{deadline::Deadline, glob::Glob},
     error::CommandError,
-    handler::deadline::Deadline,
     limits::DELIVERY_MATCH_TIME_MAX,
     node::subscriber_counts::{SubscriberCounts, SubscriptionKind},
 };

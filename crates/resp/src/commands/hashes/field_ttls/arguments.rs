@@ -1,0 +1,80 @@
+//! The arguments that the commands for field TTLs have in common, such as the list that starts with
+//! `FIELDS`. The error messages are those of Redis 8.
+
+use bytes::Bytes;
+use kvstore_service::{FieldDeadline, FieldTtl};
+
+use crate::{
+    commands::options::counts::parse_at_least,
+    error::{CommandError, display_bytes},
+    handler::{arguments::split, command::CommandContext},
+    protocol::numbers::integer,
+};
+
+pub(super) const NO_FIELDS: CommandError = CommandError::text("ERR missing FIELDS argument");
+pub(super) const REPEATED_FIELDS: CommandError =
+    CommandError::text("ERR FIELDS keyword specified multiple times");
+const TOO_FEW_FIELDS: CommandError = CommandError::text("ERR wrong number of arguments");
+
+/// What a command does to the TTLs of its fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TtlChange {
+    /// A deadline in this variant is in the future.
+    Set(FieldTtl),
+    /// The deadline has passed, so the fields are deleted.
+    Delete,
+}
+
+impl TtlChange {
+    pub(crate) fn until(context: &CommandContext<'_>, deadline: FieldDeadline) -> Self {
+        if deadline.has_passed(context.view.now()) {
+            Self::Delete
+        } else {
+            Self::Set(FieldTtl::Until(deadline))
+        }
+    }
+
+    pub(super) const fn sets_deadline(self) -> bool {
+        matches!(self, Self::Set(FieldTtl::Until(_)))
+    }
+}
+
+/// Parses the list of fields of a command that has no options.
+pub(super) fn parse_fields(arguments: &[Bytes]) -> Result<&[Bytes], CommandError> {
+    let ([word, count], fields) = split(arguments)?;
+    if !is_fields(word) {
+        return Err(CommandError::text(
+            "ERR Mandatory argument FIELDS is missing or not at the right position",
+        ));
+    }
+
+    let count = parse_at_least(count, 1, "ERR Number of fields must be a positive integer")?;
+    if count != fields.len() as u64 {
+        return Err(CommandError::text(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
+    }
+    Ok(fields)
+}
+
+/// Removes `numfields` and that many fields from the front of `rest`, and returns the fields. Fails
+/// with the message `invalid` if `numfields` is not a positive 32-bit integer.
+pub(super) fn take_counted<'a>(
+    rest: &mut &'a [Bytes],
+    strings_per_field: usize,
+    invalid: &'static str,
+) -> Result<&'a [Bytes], CommandError> {
+    let count = rest.split_off_first().and_then(|count| integer(count));
+    let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(CommandError::text(invalid))?;
+
+    rest.split_off(..count as usize * strings_per_field).ok_or(TOO_FEW_FIELDS)
+}
+
+pub(super) const fn is_fields(argument: &[u8]) -> bool {
+    argument.eq_ignore_ascii_case(b"fields")
+}
+
+pub(super) fn unknown_argument(argument: &[u8]) -> CommandError {
+    format!("ERR unknown argument: {}", display_bytes(argument)).into()
+}

@@ -1,0 +1,14 @@
+//! The commands for the consumer groups of streams.
+
+pub(crate) mod admin;
+pub(crate) mod claim;
+mod common;
+mod consumer_rows;
+mod deliver_new;
+mod delivery;
+mod entry_numbers;
+pub(crate) mod info;
+pub(crate) mod pending;
+mod pending_scan;
+pub(crate) mod read;
+mod transfer;

@@ -1,0 +1,199 @@
+//! `GET`, `SET` and their variants. Reading a hash as a string returns its JSON text.
+
+pub(super) mod counters;
+pub(super) mod lcs;
+pub(super) mod puts;
+pub(super) mod ranges;
+pub(super) mod set_options;
+pub(super) mod values;
+
+use bytes::Bytes;
+use kvstore_service::{Permission, TransactionValue};
+use kvstore_types::{CollectionKind, Key, Projection};
+
+use self::{
+    set_options::{ExpiryOption, KeyCondition, SetOptions},
+    values::read_text,
+};
+use super::options::expire_time::{EX, Expiration, PX};
+use crate::{
+    error::CommandError,
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult},
+    },
+    protocol::reply::Reply,
+};
+
+pub(super) fn get(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], _) = split(arguments)?;
+    Ok(value(context, &context.key(name)?)?.into())
+}
+
+pub(super) fn value(
+    context: &mut CommandContext<'_>,
+    key: &Key,
+) -> Result<Option<Bytes>, CommandError> {
+    Ok(read_text(context, key)?.map(|content| content.bytes))
+}
+
+pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, bytes], options) = split(arguments)?;
+    let parsed = SetOptions::parse("set", options);
+    let options = parsed.inspect_err(|_| log_newer_option(context, options))?;
+    store(context, "set", name, bytes, &options)
+}
+
+/// Logs a condition that `SET` has in Redis 8 or Valkey. Other unknown words may be values.
+#[cold]
+fn log_newer_option(context: &CommandContext<'_>, options: &[Bytes]) {
+    let is_newer = |word: &&Bytes| matches!(&*keyword(word), "ifeq" | "ifne" | "ifdeq" | "ifdne");
+    if let Some(option) = options.iter().find(is_newer) {
+        context.node.unsupported.log_option("SET", option);
+    }
+}
+
+/// Stores a value according to the options, and returns the reply of `SET`.
+fn store(
+    context: &mut CommandContext<'_>,
+    command: &str,
+    name: &[u8],
+    bytes: &Bytes,
+    options: &SetOptions<'_>,
+) -> CommandResult {
+    let expiration = match options.expiry {
+        ExpiryOption::At(unit, time) => {
+            Some(Expiration::parse_positive(command, unit, time, context.now_ms())?)
+        }
+        _ => None,
+    };
+
+    let key = context.key(name)?;
+    let previous =
+        if options.returns_previous { Some(Reply::from(value(context, &key)?)) } else { None };
+    if let Some(condition) = options.condition {
+        let exists = context.view.contains(&key, Permission::Write)?;
+        let state = if exists { KeyCondition::Exists } else { KeyCondition::Missing };
+        if state != condition {
+            return Ok(previous.unwrap_or(Reply::Null));
+        }
+    }
+
+    let ttl = match expiration {
+        Some(expiration) => expiration.ttl(context)?,
+        None if options.expiry == ExpiryOption::Keep => {
+            context.view.expiry_before_write(&key)?.ttl()
+        }
+        None => None,
+    };
+
+    let has_already_expired = expiration.is_some() && ttl.is_none();
+    if has_already_expired {
+        context.view.delete(&key)?;
+    } else {
+        context.view.put(&key, TransactionValue { bytes: bytes.clone(), media_type: None, ttl })?;
+    }
+    Ok(previous.unwrap_or(Reply::OK))
+}
+
+pub(super) fn setex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, time, bytes], _) = split(arguments)?;
+    let options = SetOptions { expiry: ExpiryOption::At(EX, time), ..SetOptions::default() };
+    store(context, "setex", name, bytes, &options)
+}
+
+pub(super) fn psetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, time, bytes], _) = split(arguments)?;
+    let options = SetOptions { expiry: ExpiryOption::At(PX, time), ..SetOptions::default() };
+    store(context, "psetex", name, bytes, &options)
+}
+
+pub(super) fn setnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, bytes], _) = split(arguments)?;
+    let options = SetOptions { condition: Some(KeyCondition::Missing), ..SetOptions::default() };
+    Ok((store(context, "setnx", name, bytes, &options)? == Reply::OK).into())
+}
+
+pub(super) fn getset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, bytes], _) = split(arguments)?;
+    let options = SetOptions { returns_previous: true, ..SetOptions::default() };
+    store(context, "getset", name, bytes, &options)
+}
+
+pub(super) fn getdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], _) = split(arguments)?;
+    let key = context.key(name)?;
+    let Some(bytes) = value(context, &key)? else { return Ok(Reply::Null) };
+    context.view.delete(&key)?;
+    Ok(Reply::Bulk(bytes))
+}
+
+pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], options) = split(arguments)?;
+    let options = SetOptions::parse("getex", options)?;
+    let key = context.key(name)?;
+
+    let Some(content) = read_text(context, &key)? else { return Ok(Reply::Null) };
+    match options.expiry {
+        ExpiryOption::At(unit, time) => {
+            let expiration = Expiration::parse_positive("getex", unit, time, context.now_ms())?;
+            expiration.apply(context, &key)?;
+        }
+        ExpiryOption::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
+        _ => {}
+    }
+    Ok(Reply::Bulk(content.bytes))
+}
+
+pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
+    context.charge(names.len() * size_of::<Reply>())?;
+
+    let mut replies = Vec::with_capacity(names.len());
+    for name in names {
+        replies.push(match value(context, &context.key(name)?) {
+            // The only possible `Text` error here is `WRONGTYPE`, for which `MGET` returns null.
+            Err(CommandError::Text(_)) => Reply::Null,
+            bytes => bytes?.into(),
+        });
+    }
+
+    Ok(Reply::Array(replies))
+}
+
+pub(super) fn mset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    for [name, bytes] in pairs("mset", arguments)? {
+        store(context, "mset", name, bytes, &SetOptions::default())?;
+    }
+    Ok(Reply::OK)
+}
+
+pub(super) fn pairs<'a>(
+    command: &str,
+    arguments: &'a [Bytes],
+) -> Result<&'a [[Bytes; 2]], CommandError> {
+    let (pairs, []) = arguments.as_chunks() else { return Err(CommandError::arity(command)) };
+    Ok(pairs)
+}
+
+pub(super) fn msetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    for [name, _] in pairs("msetnx", arguments)? {
+        if context.view.contains(&context.key(name)?, Permission::Write)? {
+            return Ok(false.into());
+        }
+    }
+    mset(context, arguments).map(|_| true.into())
+}
+
+pub(super) fn strlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], _) = split(arguments)?;
+    let key = context.key(name)?;
+    let Some(content) = context.view.get(&key, Projection::Header)? else {
+        return Ok(Reply::Integer(0));
+    };
+
+    // The text of a paged hash is not stored, so it must be built.
+    if CollectionKind::of(content.media_type.as_ref()).is_some() {
+        return Ok(Reply::count(value(context, &key)?.map_or(0, |bytes| bytes.len())));
+    }
+    Ok(context.view.value_len(&key)?.unwrap_or(0).into())
+}

@@ -1,0 +1,88 @@
+//! Maps stored values to Redis types. The media type names the kind of a collection, a JSON object
+//! is a hash, and everything else is a string.
+
+use kvstore_service::{Collection, TransactionValue};
+use kvstore_types::{CollectionKind, Key, Projection};
+
+use crate::{
+    data::hash::document::{is_hash, is_json},
+    error::{CommandError, WRONG_TYPE},
+    handler::command::CommandContext,
+};
+
+pub(crate) fn type_name(content: &TransactionValue) -> &'static str {
+    match CollectionKind::of(content.media_type.as_ref()) {
+        Some(kind) => kind.name(),
+        None if is_hash(content) => "hash",
+        None => "string",
+    }
+}
+
+/// Returns the type of a key, or `None` if it is missing. Only a JSON value has to be read for that.
+pub(crate) fn read_type(
+    context: &mut CommandContext<'_>,
+    key: &Key,
+) -> Result<Option<&'static str>, CommandError> {
+    let mut content = context.view.get(key, Projection::Header)?;
+    if content.as_ref().is_some_and(is_json) {
+        content = context.view.get(key, Projection::Full)?;
+    }
+    Ok(content.as_ref().map(type_name))
+}
+
+/// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash, which [`read_text`]
+/// accepts.
+pub(crate) fn read_string(
+    context: &mut CommandContext<'_>,
+    key: &Key,
+) -> Result<Option<TransactionValue>, CommandError> {
+    match context.view.get(key, Projection::Full)? {
+        Some(content) if type_name(&content) != "string" => Err(WRONG_TYPE),
+        content => Ok(content),
+    }
+}
+
+/// Copies a string and pads it with zeros to `length` bytes.
+pub(crate) fn padded_copy(bytes: &[u8], length: usize) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(length);
+    copy.extend_from_slice(bytes);
+    copy.resize(length, 0);
+    copy
+}
+
+/// Returns the value that replaces `previous` after a command has edited its bytes.
+pub(crate) fn edited_string(previous: &TransactionValue, bytes: Vec<u8>) -> TransactionValue {
+    // The edited value may no longer be valid JSON, and it must not be treated as a hash.
+    let media_type = if is_json(previous) { None } else { previous.media_type.clone() };
+    TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl }
+}
+
+/// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, for a
+/// hash with field TTLs, and for a hash whose text would exceed `max_value_bytes`.
+pub(super) fn read_text(
+    context: &mut CommandContext<'_>,
+    key: &Key,
+) -> Result<Option<TransactionValue>, CommandError> {
+    let Some(content) = context.view.get(key, Projection::Full)? else { return Ok(None) };
+
+    match CollectionKind::of(content.media_type.as_ref()) {
+        None => Ok(Some(content)),
+        Some(kind @ CollectionKind::Hash) => {
+            let hash = Collection::open(context.view, key.clone(), kind)?;
+            if hash.uses_field_ttls() {
+                return Err(WRONG_TYPE);
+            }
+
+            let bytes = hash.document(context.view)?.ok_or(WRONG_TYPE)?;
+            Ok(Some(TransactionValue { bytes, ..content }))
+        }
+        Some(_) => Err(WRONG_TYPE),
+    }
+}
+
+/// Converts an index, which counts from the end if it is negative, to a position in a string. An
+/// index before the start means position 0, but the result can be beyond the end.
+pub(crate) fn position_of_index(index: i64, length: usize) -> usize {
+    let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+    if index < 0 { length.saturating_sub(distance) } else { distance }
+}
