@@ -38,6 +38,7 @@ mod sort;
 mod sorted_sets;
 mod streams;
 mod strings;
+mod value_types;
 
 use std::sync::LazyLock;
 
@@ -195,7 +196,7 @@ const SPECS: &[CommandSpec] = commands! {
     "hkeys"         2 Read     First    Value   [Hash] hashes::listings::hkeys;
     "hvals"         2 Read     First    Value   [Hash] hashes::listings::hvals;
     "hstrlen"       3 Read     First    Value   [Hash] hashes::lookups::hstrlen;
-    "hrandfield"   -2 Read     First    Value   [Hash] hashes::listings::hrandfield, steps: sets::srandmember_steps;
+    "hrandfield"   -2 Read     First    Value   [Hash] hashes::listings::hrandfield, steps: collections::random_sample::steps;
     "hincrby"       4 Write    First    Value   [Hash] hashes::writes::hincrby, member: (1, MemberUse::Edit);
     "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::writes::hincrbyfloat, member: (1, MemberUse::Edit);
     "hscan"        -3 Read     First    Value   [Hash] hashes::listings::hscan,
@@ -260,7 +261,7 @@ const SPECS: &[CommandSpec] = commands! {
     "sismember"         3 Read     First        Value [] sets::sismember, member: (1, MemberUse::Lookup);
     "smismember"       -3 Read     First        Value [] sets::smismember;
     "spop"             -2 Write    First        Value [OnlyRemoves] sets::spop;
-    "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: sets::srandmember_steps;
+    "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: collections::random_sample::steps;
     "smove"             4 Write    FirstTwo     Value [] sets::smove;
     "sunion"           -2 Read     All          Value [] sets::algebra::sunion;
     "sinter"           -2 Read     All          Value [] sets::algebra::sinter;
@@ -306,7 +307,7 @@ const SPECS: &[CommandSpec] = commands! {
     "zremrangebyscore"  4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_sets::ranges::zremrange(context, RangeBy::Score, arguments);
     "zremrangebylex"    4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_sets::ranges::zremrange(context, RangeBy::Member, arguments);
     "zrangestore"      -5 Write    FirstTwo     Value [] sorted_sets::ranges::zrangestore;
-    "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
+    "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: collections::random_sample::steps;
     "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Immediate, arguments);
     "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Blocking, arguments),
         waits: |arguments| timeouts::wait(SortedSet, arguments.first());

@@ -36,3 +36,12 @@ pub(crate) fn split<const N: usize>(
 ) -> Result<(&[Bytes; N], &[Bytes]), CommandError> {
     arguments.split_first_chunk().ok_or(crate::error::SYNTAX)
 }
+
+/// Groups arguments into pairs. An odd number of them is an arity error of `command`.
+pub(crate) fn pairs<'a>(
+    command: &str,
+    arguments: &'a [Bytes],
+) -> Result<&'a [[Bytes; 2]], CommandError> {
+    let (pairs, []) = arguments.as_chunks() else { return Err(CommandError::arity(command)) };
+    Ok(pairs)
+}

@@ -12,7 +12,7 @@ use crate::{
         command::{CommandContext, CommandResult},
     },
     limits::REPLIES_BYTES_MAX,
-    protocol::reply::Reply,
+    protocol::{numbers::integer, reply::Reply},
 };
 
 /// The arguments of `ZRANDMEMBER` and `HRANDFIELD` after the key.
@@ -106,4 +106,10 @@ pub(crate) fn random_ranks(
         let ranks = rand::seq::index::sample(&mut rand::rng(), length as usize, wanted as usize);
         ranks.into_iter().map(|rank| rank as u64).collect()
     })
+}
+
+/// Estimates the work of a command as the number of random elements that it asks for.
+pub(crate) fn steps(arguments: &[Bytes]) -> usize {
+    let count = arguments.get(1).and_then(|count| integer(count)).unwrap_or(0);
+    count.unsigned_abs().min(u32::MAX.into()) as usize
 }

@@ -12,10 +12,9 @@ use super::{
     editor::HashEditor,
 };
 use crate::{
-    commands::strings::pairs,
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
     handler::{
-        arguments::{parse_integer, split},
+        arguments::{pairs, parse_integer, split},
         command::{CommandContext, CommandResult},
     },
     protocol::{

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kvstore_service::{Collection, Permission, TransactionView};
 use kvstore_types::{Key, Projection};
 
-use super::strings::values::read_type;
+use super::value_types::read_type;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, NO_KEY, SYNTAX},

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_service::Permission;
 
 use crate::{
-    commands::strings::values::read_type,
+    commands::value_types::read_type,
     error::CommandError,
     handler::{
         arguments::{keyword, split},

@@ -5,7 +5,7 @@ use kvstore_service::KeyExpiry;
 use kvstore_types::{Edit, Expiry, Projection, Ttl};
 
 use crate::{
-    commands::options::expire_time::{Expiration, TimeUnit, future_ttl},
+    commands::options::expire_time::{ExpireTime, TimeUnit, future_ttl},
     error::{CommandError, display_bytes},
     handler::{
         arguments::{keyword, parse_integer, split},
@@ -22,7 +22,7 @@ pub(crate) fn expire(
 ) -> CommandResult {
     let ([name, time], options) = split(arguments)?;
     let conditions = ExpireConditions::parse(options)?;
-    let expiration = Expiration::new(command, unit, parse_integer(time)?, context.now_ms())?;
+    let expire_time = ExpireTime::new(command, unit, parse_integer(time)?, context.now_ms())?;
 
     let key = context.key(name)?;
     let current = context.view.expiry_before_write(&key)?;
@@ -31,9 +31,9 @@ pub(crate) fn expire(
     }
 
     let current_ms = current.ttl().map(|ttl| expires_ms(context, ttl));
-    let applies = conditions.allow(current_ms, expiration.at_ms);
+    let applies = conditions.allow(current_ms, expire_time.at_ms);
     if applies {
-        expiration.apply(context, &key)?;
+        expire_time.apply(context, &key)?;
     }
     Ok(applies.into())
 }

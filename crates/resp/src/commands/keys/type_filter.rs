@@ -8,7 +8,7 @@ use kvstore_types::Key;
 
 use super::matching_names::MatchingNames;
 use crate::{
-    commands::strings::values::type_name, data::hash::document::is_json, error::CommandError,
+    commands::value_types::type_name, data::hash::document::is_json, error::CommandError,
     handler::command::CommandContext,
 };
 

@@ -23,7 +23,7 @@ pub(crate) const PXAT: TimeUnit = TimeUnit { millis: 1, is_absolute: true };
 
 /// An expiration time parsed from a command argument.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Expiration {
+pub(crate) struct ExpireTime {
     /// Milliseconds since the Unix epoch.
     pub(crate) at_ms: i64,
     is_absolute: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Expiration {
     ttl: Option<Ttl>,
 }
 
-impl Expiration {
+impl ExpireTime {
     pub(crate) fn new(
         command: &str,
         unit: TimeUnit,
@@ -115,9 +115,9 @@ impl TimeUnit {
             return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
         }
 
-        let expiration = Expiration::new(command, self, number, context.now_ms())?;
-        expiration.check_clock(context)?;
-        FieldDeadline::from_millis(expiration.at_ms.unsigned_abs())
+        let expire_time = ExpireTime::new(command, self, number, context.now_ms())?;
+        expire_time.check_clock(context)?;
+        FieldDeadline::from_millis(expire_time.at_ms.unsigned_abs())
             .ok_or_else(|| invalid_expire_time(command))
     }
 
@@ -131,7 +131,7 @@ impl TimeUnit {
 /// Returns the TTL for a time argument, unless it is invalid or not in the future.
 pub(crate) fn future_ttl(unit: TimeUnit, time: &[u8], now_ms: i64) -> Option<Ttl> {
     // The command's name only appears in the error, which is discarded.
-    Expiration::parse_positive("", unit, time, now_ms).ok()?.ttl
+    ExpireTime::parse_positive("", unit, time, now_ms).ok()?.ttl
 }
 
 fn invalid_expire_time(command: &str) -> CommandError {

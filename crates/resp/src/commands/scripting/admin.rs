@@ -2,11 +2,10 @@
 //! all cluster nodes.
 
 use bytes::Bytes;
-use kvstore_service::Permission;
 
 use super::eval::{check_permission, find, load};
 use crate::{
-    commands::keys::flush::is_flush_mode,
+    commands::{keys::flush::is_flush_mode, server::check_server_permission},
     error::CommandError,
     handler::{
         arguments::{keyword, split},
@@ -61,25 +60,4 @@ fn script_exists(context: &mut CommandContext<'_>, sha: &[u8]) -> CommandResult 
         Err(CommandError::Text(_)) => Ok(false.into()),
         Err(error) => Err(error),
     }
-}
-
-/// Checks the permission for a command that affects all clients, which a token that is limited to
-/// some keys must not run.
-pub(crate) fn check_server_permission(
-    context: &CommandContext<'_>,
-    command: &str,
-) -> Result<(), CommandError> {
-    let caller = context.view.caller();
-    // The empty prefix covers all keys.
-    let writes_all_keys =
-        caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
-    if caller.has(Permission::Admin) || writes_all_keys {
-        return Ok(());
-    }
-
-    Err(format!(
-        "NOPERM {command} requires a token with the admin permission, or with the write \
-         permission for all keys",
-    )
-    .into())
 }

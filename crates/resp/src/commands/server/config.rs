@@ -3,8 +3,9 @@
 
 use bytes::Bytes;
 
+use super::check_server_permission;
 use crate::{
-    commands::{options::counts::parse_count, scripting::admin::check_server_permission},
+    commands::options::counts::parse_count,
     data::glob::Glob,
     error::{CommandError, SYNTAX, display_bytes},
     handler::{

@@ -7,6 +7,7 @@ pub(super) mod memory_usage;
 pub(super) mod slow_log;
 
 use bytes::Bytes;
+use kvstore_service::Permission;
 
 use super::options::{counts::parse_count, timeouts::parse_millis};
 use crate::{
@@ -69,4 +70,25 @@ pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// Every node accepts writes, so it reports itself as a master without replicas, as `INFO` does.
 pub(super) fn role(_: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     Ok(Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
+}
+
+/// Checks the permission for a command that affects all clients, which a token that is limited to
+/// some keys must not run.
+pub(super) fn check_server_permission(
+    context: &CommandContext<'_>,
+    command: &str,
+) -> Result<(), CommandError> {
+    let caller = context.view.caller();
+    // The empty prefix covers all keys.
+    let writes_all_keys =
+        caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
+    if caller.has(Permission::Admin) || writes_all_keys {
+        return Ok(());
+    }
+
+    Err(format!(
+        "NOPERM {command} requires a token with the admin permission, or with the write \
+         permission for all keys",
+    )
+    .into())
 }

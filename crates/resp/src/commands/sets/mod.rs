@@ -25,7 +25,7 @@ use crate::{
         arguments::split,
         command::{CommandContext, CommandResult},
     },
-    protocol::{numbers::integer, reply::Reply},
+    protocol::reply::Reply,
 };
 
 pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -123,12 +123,6 @@ fn member_at(context: &mut CommandContext<'_>, set: &Collection, rank: u64) -> C
     context.check_deadline()?;
     let member = Reply::Bulk(detached(set.get(context.view, rank)?.payload));
     context.charge(member.memory_bytes()).map(|()| member)
-}
-
-/// Estimates the work of `SRANDMEMBER` as the number of members that it asks for.
-pub(super) fn srandmember_steps(arguments: &[Bytes]) -> usize {
-    let count = arguments.get(1).and_then(|count| integer(count)).unwrap_or(0);
-    count.unsigned_abs().min(u32::MAX.into()) as usize
 }
 
 pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

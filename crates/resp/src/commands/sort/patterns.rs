@@ -9,7 +9,7 @@ use kvstore_service::Collection;
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    commands::{collections::range_replies::detached, strings::values::type_name},
+    commands::{collections::range_replies::detached, value_types::type_name},
     data::hash::document::is_hash,
     error::CommandError,
     handler::command::CommandContext,

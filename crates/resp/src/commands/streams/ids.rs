@@ -1,8 +1,8 @@
-//! Parses the IDs of stream entries, and the bounds of ranges of IDs.
+//! Parses and formats the IDs of stream entries, and parses the bounds of ranges of IDs.
 
-use kvstore_service::parse_stream_id;
+use kvstore_service::{format_stream_id, parse_stream_id};
 
-use crate::error::CommandError;
+use crate::{error::CommandError, protocol::reply::Reply};
 
 const INVALID_ID: CommandError =
     CommandError::text("ERR Invalid stream ID specified as stream command argument");
@@ -38,4 +38,8 @@ pub(super) fn parse_end_bound(argument: &[u8]) -> Result<u128, CommandError> {
 /// Like `parse_id`, but an omitted sequence number is the highest one.
 fn parse_end_id(argument: &[u8]) -> Result<u128, CommandError> {
     parse_stream_id(argument, u64::MAX).ok_or(INVALID_ID)
+}
+
+pub(super) fn id_reply(id: u128) -> Reply {
+    Reply::bulk(format_stream_id(id))
 }

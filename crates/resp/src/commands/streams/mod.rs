@@ -11,11 +11,11 @@ pub(super) mod ranges;
 pub(crate) mod read_options;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, StreamCounters, format_stream_id};
+use kvstore_service::{Collection, Element, StreamCounters};
 use kvstore_types::CollectionKind::Stream;
 
 use self::{
-    ids::parse_id,
+    ids::{id_reply, parse_id},
     options::{NewId, SetIdOptions, StreamOptions, TrimThreshold, TrimmingCommand},
 };
 use super::collections::{ranks::Direction::Forward, remove_range, update};
@@ -186,8 +186,4 @@ pub(super) fn xsetid(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         stream.set_last_id(id);
         Ok(Reply::OK)
     })
-}
-
-pub(super) fn id_reply(id: u128) -> Reply {
-    Reply::bulk(format_stream_id(id))
 }

@@ -10,8 +10,7 @@ use kvstore_service::{Collection, Element};
 use kvstore_types::CollectionKind::Stream;
 
 use super::{
-    id_reply,
-    ids::{parse_end_bound, parse_id, parse_start_bound},
+    ids::{id_reply, parse_end_bound, parse_id, parse_start_bound},
     read_options::{Block, ReadCommand, StreamRead},
 };
 use crate::{

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use kvstore_types::Projection;
 
-use super::values::type_name;
 use crate::{
+    commands::value_types::type_name,
     data::subsequence::{CommonRun, common_runs, table_bytes},
     error::{CommandError, SYNTAX},
     handler::{

@@ -15,11 +15,11 @@ use self::{
     set_options::{ExpiryOption, KeyCondition, SetOptions},
     values::read_text,
 };
-use super::options::expire_time::{EX, Expiration, PX};
+use super::options::expire_time::{EX, ExpireTime, PX};
 use crate::{
     error::CommandError,
     handler::{
-        arguments::{keyword, split},
+        arguments::{keyword, pairs, split},
         command::{CommandContext, CommandResult},
     },
     protocol::reply::Reply,
@@ -61,9 +61,9 @@ fn store(
     bytes: &Bytes,
     options: &SetOptions<'_>,
 ) -> CommandResult {
-    let expiration = match options.expiry {
+    let expire_time = match options.expiry {
         ExpiryOption::At(unit, time) => {
-            Some(Expiration::parse_positive(command, unit, time, context.now_ms())?)
+            Some(ExpireTime::parse_positive(command, unit, time, context.now_ms())?)
         }
         _ => None,
     };
@@ -79,15 +79,15 @@ fn store(
         }
     }
 
-    let ttl = match expiration {
-        Some(expiration) => expiration.ttl(context)?,
+    let ttl = match expire_time {
+        Some(expire_time) => expire_time.ttl(context)?,
         None if options.expiry == ExpiryOption::Keep => {
             context.view.expiry_before_write(&key)?.ttl()
         }
         None => None,
     };
 
-    let has_already_expired = expiration.is_some() && ttl.is_none();
+    let has_already_expired = expire_time.is_some() && ttl.is_none();
     if has_already_expired {
         context.view.delete(&key)?;
     } else {
@@ -136,8 +136,8 @@ pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     let Some(content) = read_text(context, &key)? else { return Ok(Reply::Null) };
     match options.expiry {
         ExpiryOption::At(unit, time) => {
-            let expiration = Expiration::parse_positive("getex", unit, time, context.now_ms())?;
-            expiration.apply(context, &key)?;
+            let expire_time = ExpireTime::parse_positive("getex", unit, time, context.now_ms())?;
+            expire_time.apply(context, &key)?;
         }
         ExpiryOption::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
         _ => {}
@@ -165,14 +165,6 @@ pub(super) fn mset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         store(context, "mset", name, bytes, &SetOptions::default())?;
     }
     Ok(Reply::OK)
-}
-
-pub(super) fn pairs<'a>(
-    command: &str,
-    arguments: &'a [Bytes],
-) -> Result<&'a [[Bytes; 2]], CommandError> {
-    let (pairs, []) = arguments.as_chunks() else { return Err(CommandError::arity(command)) };
-    Ok(pairs)
 }
 
 pub(super) fn msetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

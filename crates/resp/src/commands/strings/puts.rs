@@ -3,13 +3,10 @@
 
 use bytes::Bytes;
 
-use super::{
-    pairs,
-    set_options::{ExpiryOption, SetOptions},
-};
+use super::set_options::{ExpiryOption, SetOptions};
 use crate::{
     commands::options::expire_time::{TimeUnit, future_ttl},
-    handler::properties::PutSink,
+    handler::{arguments::pairs, properties::PutSink},
 };
 
 /// Passes a `SET` to `put` as a plain write. Returns `None` if the command is invalid, depends on

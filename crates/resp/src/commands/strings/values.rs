@@ -1,34 +1,14 @@
-//! Maps stored values to Redis types. The media type names the kind of a collection, a JSON object
-//! is a hash, and everything else is a string.
+//! Reads stored values as strings, and helps the commands that edit their bytes.
 
 use kvstore_service::{Collection, TransactionValue};
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    data::hash::document::{is_hash, is_json},
+    commands::value_types::type_name,
+    data::hash::document::is_json,
     error::{CommandError, WRONG_TYPE},
     handler::command::CommandContext,
 };
-
-pub(crate) fn type_name(content: &TransactionValue) -> &'static str {
-    match CollectionKind::of(content.media_type.as_ref()) {
-        Some(kind) => kind.name(),
-        None if is_hash(content) => "hash",
-        None => "string",
-    }
-}
-
-/// Returns the type of a key, or `None` if it is missing. Only a JSON value has to be read for that.
-pub(crate) fn read_type(
-    context: &mut CommandContext<'_>,
-    key: &Key,
-) -> Result<Option<&'static str>, CommandError> {
-    let mut content = context.view.get(key, Projection::Header)?;
-    if content.as_ref().is_some_and(is_json) {
-        content = context.view.get(key, Projection::Full)?;
-    }
-    Ok(content.as_ref().map(type_name))
-}
 
 /// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash, which [`read_text`]
 /// accepts.

@@ -12,10 +12,7 @@ use super::{
 use crate::{
     commands::{
         collections::{reply_limit::ReplyLimit, update},
-        streams::{
-            id_reply,
-            ids::{parse_id, parse_start_bound},
-        },
+        streams::ids::{id_reply, parse_id, parse_start_bound},
     },
     error::{CommandError, SYNTAX, display_bytes},
     handler::{

@@ -4,7 +4,7 @@ use kvstore_service::{Collection, Consumer, ConsumerGroup};
 
 use super::{common::now, pending_scan::PendingScan};
 use crate::{
-    commands::streams::id_reply,
+    commands::streams::ids::id_reply,
     error::CommandError,
     handler::command::{CommandContext, CommandResult},
     protocol::reply::Reply,

@@ -10,7 +10,7 @@ use super::{common::now, pending_scan::PendingScan};
 use crate::{
     commands::{
         collections::{ranks::Direction::Forward, reply_limit::ReplyLimit},
-        streams::{id_reply, ranges::entry_reply},
+        streams::{ids::id_reply, ranges::entry_reply},
     },
     error::CommandError,
     handler::command::CommandContext,

@@ -18,7 +18,7 @@ use crate::{
                 take,
             },
         },
-        streams::{id_reply, ranges::entries},
+        streams::{ids::id_reply, ranges::entries},
     },
     error::{CommandError, NO_KEY},
     handler::{

@@ -13,10 +13,7 @@ use super::{
 use crate::{
     commands::{
         collections::open,
-        streams::{
-            id_reply,
-            ids::{parse_end_bound, parse_start_bound},
-        },
+        streams::ids::{id_reply, parse_end_bound, parse_start_bound},
     },
     error::{CommandError, SYNTAX},
     handler::{

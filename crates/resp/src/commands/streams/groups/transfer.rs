@@ -5,7 +5,7 @@ use kvstore_service::PendingEntry;
 
 use super::{common::now, delivery::Delivery, pending_scan::PendingScan};
 use crate::{
-    commands::{collections::reply_limit::ReplyLimit, streams::id_reply},
+    commands::{collections::reply_limit::ReplyLimit, streams::ids::id_reply},
     error::CommandError,
     handler::command::CommandContext,
     protocol::{numbers::integer, reply::Reply},
