@@ -74,10 +74,11 @@ use self::{
 use crate::{
     error::CommandError,
     handler::{
-        command::{CommandContext, CommandResult, CommandSpec, CommandTable},
+        command::{CommandContext, CommandResult, CommandSpec},
         properties::{
             CommandFlag, CommandKind, CommandOptions, ConnectionAction as Action, KeyPositions,
         },
+        table::CommandTable,
     },
     node::channels::SubscriptionKind::{Channel, Pattern, ShardChannel},
     protocol::reply::Reply,

@@ -3,7 +3,6 @@
 pub(crate) mod arguments;
 pub(crate) mod call;
 pub(crate) mod command;
-mod invoke;
 mod key_names;
 pub(crate) mod properties;
 pub(crate) mod run_state;

@@ -2,7 +2,14 @@
 
 use foldhash::HashMap;
 
-use crate::handler::command::{CommandSpec, CommandTable};
+use crate::handler::command::CommandSpec;
+
+/// The command table, indexed by name.
+pub(crate) struct CommandTable {
+    pub(crate) specs: &'static [CommandSpec],
+    /// The index in `specs` of each name, which is packed into a number with its length.
+    indexes: HashMap<(u128, usize), usize>,
+}
 
 impl CommandTable {
     pub(crate) fn new(specs: &'static [CommandSpec]) -> Self {

@@ -1,8 +1,4 @@
 //! The commands that list the fields of a hash.
-//!
-//! A hash is stored either as a JSON object or as a collection, so `read` takes one closure for
-//! each of these forms, in that order. The `builder` turns the names and values of a JSON object
-//! into replies.
 
 use std::ops::{ControlFlow, Range};
 
@@ -83,7 +79,7 @@ fn collection_columns(
     hash: &Collection,
     columns: Columns,
 ) -> Result<Vec<Reply>, CommandError> {
-    // The expired fields occupy one range of positions (ranks), so the reply consists of the fields
+    // The expired fields occupy one range of ranks, so the reply consists of the fields
     // before and after that range.
     let expired = hash.expired_ranks(context.view)?;
     if expired.is_empty() {
@@ -116,7 +112,7 @@ fn columns_of_ranks(
     })
 }
 
-/// Returns all fields of a JSON object in the first page, as Redis does for small hashes.
+/// Returns all fields of a document in the first page, as Redis does for small hashes.
 pub(crate) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
     parse_cursor(cursor)?;

@@ -1,8 +1,4 @@
 //! The commands that read single fields of a hash, or its length.
-//!
-//! A hash is stored either as a JSON object or as a collection, so `read` takes one closure for
-//! each of these forms, in that order. The `builder` turns the names and values of a JSON object
-//! into replies.
 
 use bytes::Bytes;
 use kvstore_service::{Collection, MemberUse};

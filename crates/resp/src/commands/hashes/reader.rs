@@ -1,45 +1,60 @@
-//! Reads a hash, whichever way it is stored. A small hash without field TTLs is a JSON object,
-//! which the code calls a *document*. Any other hash is a collection.
+//! Reads a hash, whether it is a document or a collection.
 
 use std::borrow::Cow;
 
-use kvstore_service::Collection;
-use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_MAX};
+use bytes::Bytes;
+use kvstore_service::{Collection, FieldExpiry, MemberUse};
+use kvstore_types::{CollectionKind, limits::INLINE_VALUE_BYTES_MAX};
 
 use crate::{
-    data::hash::{document::RedisHash, element::HashElement},
+    data::hash::{cache::is_collection, document::HashDocument, element::HashElement},
     error::CommandError,
     handler::command::{CommandContext, CommandResult},
     protocol::reply::Reply,
 };
 
-/// Reads a hash with the function for its form.
+/// Reads a hash with the closure for its form. The first closure also gets a builder, which turns
+/// the names and values of a document into replies.
 pub(crate) fn read<T>(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    document: impl FnOnce(&RedisHash, &mut HashReplyBuilder<'_, '_>) -> Result<T, CommandError>,
+    document: impl FnOnce(&HashDocument, &mut HashReplyBuilder<'_, '_>) -> Result<T, CommandError>,
     collection: impl FnOnce(&mut CommandContext<'_>, &Collection) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let key = context.key(name)?;
-    if is_collection(context, &key)? {
+    if is_collection(context.view, &key)? {
         let hash = Collection::open(context.view, key, CollectionKind::Hash)?;
         return collection(context, &hash);
     }
 
     let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    let can_slice = cached.stored_bytes > INLINE_VALUE_BYTES_MAX;
-    let result = document(&cached.hash, &mut HashReplyBuilder { context, can_slice });
+    let can_slice = cached.stored_bytes() > INLINE_VALUE_BYTES_MAX;
+    let result = document(cached.document(), &mut HashReplyBuilder { context, can_slice });
     context.state.hashes.put_back(key, cached);
     result
 }
 
-pub(super) fn is_collection(
+/// Returns the expiry of the field that each item starts with. An item is either a field with its
+/// value or a field alone, which `as_chunks::<1>` wraps in an array.
+pub(super) fn expiries<const N: usize>(
     context: &mut CommandContext<'_>,
-    key: &Key,
-) -> Result<bool, CommandError> {
-    let content = context.view.get(key, Projection::Full)?;
-    let kind = content.and_then(|content| CollectionKind::of(content.media_type.as_ref()));
-    Ok(kind == Some(CollectionKind::Hash))
+    name: &[u8],
+    items: &[[Bytes; N]],
+) -> Result<Vec<FieldExpiry>, CommandError> {
+    let fields: Vec<&Bytes> = items.iter().filter_map(|item| item.first()).collect();
+    read(
+        context,
+        name,
+        |hash, _| Ok(fields.iter().map(|field| hash.expiry(field)).collect()),
+        |context, hash| {
+            let expiries = fields.iter().enumerate().map(|(index, field)| {
+                context.check_deadline()?;
+                hash.prefetch(context.view, (&fields, index), |field| (field, MemberUse::Lookup))?;
+                Ok(hash.field_expiry(context.view, field)?)
+            });
+            expiries.collect()
+        },
+    )
 }
 
 /// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.

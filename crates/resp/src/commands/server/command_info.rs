@@ -7,9 +7,10 @@ use crate::{
     error::{CommandError, SYNTAX},
     handler::{
         arguments::keyword,
-        command::{CommandContext, CommandResult, CommandSpec, CommandTable},
+        command::{CommandContext, CommandResult, CommandSpec},
         properties::{CommandFlag, CommandKind, KeyPositions},
         subcommands::Subcommands,
+        table::CommandTable,
     },
     protocol::reply::Reply,
 };

@@ -127,7 +127,7 @@ fn field_value(
 
     // The parsed hash is not put back into the cache, where it would outlive a `STORE` to its key.
     let parsed = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    Ok(parsed.hash.get(field).map(|value| Bytes::copy_from_slice(&value.bytes())))
+    Ok(parsed.document().get(field).map(|value| Bytes::copy_from_slice(&value.bytes())))
 }
 
 /// Returns the text before and after the first `separator`.

@@ -1,4 +1,4 @@
-//! Decodes the names and values of a hash that is stored as a JSON object.
+//! Decodes the names and values of a document.
 //!
 //! They can be any bytes, so `escape::to_text` converts them to text before they are stored, and
 //! `escape::to_bytes` reverses that. JSON's own escaping is applied on top.

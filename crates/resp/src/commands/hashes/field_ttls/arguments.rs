@@ -1,11 +1,11 @@
 //! The arguments that the commands for field TTLs have in common, such as the list that starts with
-//! `FIELDS`. The error messages are those of Redis 8.
+//! `FIELDS`.
 
 use bytes::Bytes;
 use kvstore_service::{FieldDeadline, FieldTtl};
 
 use crate::{
-    commands::options::counts::parse_at_least,
+    commands::{hashes::reader::read, options::counts::parse_at_least},
     error::{CommandError, display_bytes},
     handler::{arguments::split, command::CommandContext},
     protocol::numbers::integer,
@@ -37,6 +37,24 @@ impl TtlChange {
     pub(super) const fn sets_deadline(self) -> bool {
         matches!(self, Self::Set(FieldTtl::Until(_)))
     }
+}
+
+/// Checks that field TTLs are enabled, and returns the key's name and the parsed arguments after
+/// it. As in Redis, a key of the wrong type takes precedence over an error in those arguments.
+pub(crate) fn parse_call<'a, T>(
+    context: &mut CommandContext<'_>,
+    arguments: &'a [Bytes],
+    parse_rest: impl FnOnce(&CommandContext<'_>, &'a [Bytes]) -> Result<T, CommandError>,
+) -> Result<(&'a Bytes, T), CommandError> {
+    context.view.check_field_ttls()?;
+    let ([name], rest) = split(arguments)?;
+
+    let parsed = parse_rest(context, rest);
+    if parsed.is_err() {
+        // The read has no result, but it fails if the key holds another type.
+        read(context, name, |_, _| Ok(()), |_, _| Ok(()))?;
+    }
+    Ok((name, parsed?))
 }
 
 /// Parses the list of fields of a command that has no options.

@@ -1,28 +1,23 @@
-//! The commands that set, read and remove the TTLs of a hash's fields.
-//!
-//! A small hash is stored as a JSON object, which cannot hold TTLs. `update_with_ttls` converts it
-//! to a collection if `NewTtls` says that a field will get one. `read` takes one closure for a JSON
-//! object and one for a collection.
+//! `HEXPIRE`, `HTTL`, `HPERSIST` and their variants, which set, read and remove the TTLs of fields.
 
 use bytes::Bytes;
-use kvstore_service::{FieldExpiry, FieldTtl, MemberUse};
+use kvstore_service::{FieldDeadline, FieldExpiry, FieldTtl};
 
-use super::{
-    arguments::{TtlChange, parse_fields},
-    expire_options::ExpireArguments,
+use super::arguments::{
+    NO_FIELDS, REPEATED_FIELDS, TtlChange, is_fields, parse_call, parse_fields, take_counted,
+    unknown_argument,
 };
 use crate::{
     commands::{
         hashes::{
-            access::{NOTHING_ADDED, NewTtls, update, update_with_ttls},
-            editor::{HashEditor, document_expiry},
-            reader::read,
+            reader::expiries,
+            writes::{NOTHING_ADDED, NewTtls, edit_each, edit_hash, edit_with_ttls},
         },
         options::expire_time::TimeUnit,
     },
     error::CommandError,
     handler::{
-        arguments::split,
+        arguments::{keyword, split},
         command::{CommandContext, CommandResult},
     },
     protocol::reply::Reply,
@@ -35,9 +30,9 @@ const CONDITION_NOT_MET: Reply = Reply::Integer(0);
 const CHANGED: Reply = Reply::Integer(1);
 const DELETED: Reply = Reply::Integer(2);
 
-/// Estimates the extra work of changing TTLs, in the *steps* that measure a transaction's work. A
-/// command normally counts one step for every four arguments. A change of a TTL removes a field and
-/// inserts it elsewhere, so this returns the same amount again.
+/// Estimates the extra work of changing TTLs. A command normally counts one step for every four
+/// arguments. A change of a TTL removes a field and inserts it elsewhere, so this returns the same
+/// amount again.
 pub(crate) const fn move_steps(arguments: &[Bytes]) -> usize {
     arguments.len() / 4
 }
@@ -50,16 +45,16 @@ pub(crate) fn hexpire(
     arguments: &[Bytes],
 ) -> CommandResult {
     let (name, ExpireArguments { deadline, condition, fields }) =
-        parse(context, arguments, |context, rest| {
+        parse_call(context, arguments, |context, rest| {
             ExpireArguments::parse(context, command, unit, rest)
         })?;
     let change = TtlChange::until(context, deadline);
 
-    // A hash that is a JSON object must become a collection before a field can get a TTL. None of
-    // its fields has a TTL yet, so the condition has the same result for all of them.
+    // A document must become a collection before a field can get a TTL. None of its fields has a
+    // TTL yet, so the condition has the same result for all of them.
     let may_add_ttl = change.sets_deadline() && condition.allows(FieldExpiry::Never, deadline);
     let expiring = if may_add_ttl { fields } else { &[] };
-    update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
+    edit_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let current = hash.expiry(field)?;
             if !current.exists() {
@@ -83,7 +78,7 @@ pub(crate) fn httl(
     unit: TimeUnit,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (name, fields) = parse(context, arguments, |_, rest| parse_fields(rest))?;
+    let (name, fields) = parse_call(context, arguments, |_, rest| parse_fields(rest))?;
     let now_ms = context.now_ms();
 
     let expiries = expiries(context, name, fields.as_chunks::<1>().0)?;
@@ -96,9 +91,9 @@ pub(crate) fn httl(
 }
 
 pub(crate) fn hpersist(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (name, fields) = parse(context, arguments, |_, rest| parse_fields(rest))?;
+    let (name, fields) = parse_call(context, arguments, |_, rest| parse_fields(rest))?;
 
-    update(context, name, NOTHING_ADDED, |hash| {
+    edit_hash(context, name, NOTHING_ADDED, |hash| {
         edit_each(hash, fields, |hash, field| match hash.expiry(field)? {
             FieldExpiry::At(_) => hash.set_ttl(field, FieldTtl::Persist).map(|()| CHANGED),
             FieldExpiry::Never => Ok(NO_TTL),
@@ -107,57 +102,91 @@ pub(crate) fn hpersist(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     })
 }
 
-/// Checks that field TTLs are enabled, and returns the key's name and the parsed arguments after
-/// it. As in Redis, a key of the wrong type takes precedence over an error in those arguments.
-pub(crate) fn parse<'a, T>(
-    context: &mut CommandContext<'_>,
-    arguments: &'a [Bytes],
-    parse_rest: impl FnOnce(&CommandContext<'_>, &'a [Bytes]) -> Result<T, CommandError>,
-) -> Result<(&'a Bytes, T), CommandError> {
-    context.view.check_field_ttls()?;
-    let ([name], rest) = split(arguments)?;
-
-    let parsed = parse_rest(context, rest);
-    if parsed.is_err() {
-        // The read has no result, but it fails if the key holds another type.
-        read(context, name, |_, _| Ok(()), |_, _| Ok(()))?;
-    }
-    Ok((name, parsed?))
+/// The arguments of `HEXPIRE` and its variants after the key. The condition may come before or
+/// after the list that starts with `FIELDS`.
+struct ExpireArguments<'a> {
+    pub(crate) deadline: FieldDeadline,
+    pub(crate) condition: ExpireCondition,
+    pub(crate) fields: &'a [Bytes],
 }
 
-/// Returns the expiry of the field that each item starts with. An item is either a field with its
-/// value or a field alone, which `as_chunks::<1>` wraps in an array.
-pub(super) fn expiries<const N: usize>(
-    context: &mut CommandContext<'_>,
-    name: &[u8],
-    items: &[[Bytes; N]],
-) -> Result<Vec<FieldExpiry>, CommandError> {
-    let fields: Vec<&Bytes> = items.iter().filter_map(|item| item.first()).collect();
-    read(
-        context,
-        name,
-        |hash, _| Ok(fields.iter().map(|field| document_expiry(hash, field)).collect()),
-        |context, hash| {
-            let expiries = fields.iter().enumerate().map(|(index, field)| {
-                context.check_deadline()?;
-                hash.prefetch(context.view, (&fields, index), |field| (field, MemberUse::Lookup))?;
-                Ok(hash.field_expiry(context.view, field)?)
-            });
-            expiries.collect()
-        },
-    )
+impl<'a> ExpireArguments<'a> {
+    pub(crate) fn parse(
+        context: &CommandContext<'_>,
+        command: &str,
+        unit: TimeUnit,
+        arguments: &'a [Bytes],
+    ) -> Result<Self, CommandError> {
+        let ([time], mut rest) = split(arguments)?;
+        let deadline = unit.parse_field_deadline(context, command, time)?;
+
+        let mut fields = None;
+        let mut condition = ExpireCondition::Always;
+        let mut has_conflict = false;
+        while let Some(option) = rest.split_off_first() {
+            if is_fields(option) {
+                if fields.is_some() {
+                    return Err(REPEATED_FIELDS);
+                }
+                fields = Some(Self::take_fields(&mut rest)?);
+                continue;
+            }
+
+            // A condition may be repeated. Two different ones are reported after all other errors.
+            let parsed = ExpireCondition::parse(option)?;
+            if condition != ExpireCondition::Always && condition != parsed {
+                has_conflict = true;
+            }
+            condition = parsed;
+        }
+
+        let fields = fields.ok_or(NO_FIELDS)?;
+        if has_conflict {
+            return Err(CommandError::text("ERR Multiple condition flags specified"));
+        }
+        Ok(Self { deadline, condition, fields })
+    }
+
+    fn take_fields(rest: &mut &'a [Bytes]) -> Result<&'a [Bytes], CommandError> {
+        if rest.len() < 2 {
+            return Err(CommandError::text(
+                "ERR FIELDS requires at least numfields and one field argument",
+            ));
+        }
+        take_counted(rest, 1, "ERR Parameter `numFields` should be greater than 0")
+    }
 }
 
-/// Returns an array with the reply of `edit` for each field.
-pub(super) fn edit_each(
-    hash: &mut HashEditor<'_>,
-    fields: &[Bytes],
-    mut edit: impl FnMut(&mut HashEditor<'_>, &[u8]) -> CommandResult,
-) -> CommandResult {
-    let mut replies = Vec::with_capacity(fields.len());
-    for (index, field) in fields.iter().enumerate() {
-        hash.prefetch(fields.as_chunks::<1>().0, index)?;
-        replies.push(edit(hash, field)?);
+/// The condition under which `HEXPIRE` changes a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExpireCondition {
+    Always,
+    WithoutTtl,
+    WithTtl,
+    Later,
+    Earlier,
+}
+
+impl ExpireCondition {
+    fn parse(option: &[u8]) -> Result<Self, CommandError> {
+        match keyword(option).as_str() {
+            "nx" => Ok(Self::WithoutTtl),
+            "xx" => Ok(Self::WithTtl),
+            "gt" => Ok(Self::Later),
+            "lt" => Ok(Self::Earlier),
+            _ => Err(unknown_argument(option)),
+        }
     }
-    Ok(Reply::Array(replies))
+
+    /// A field without a TTL counts as expiring later than any deadline.
+    fn allows(self, current: FieldExpiry, new: FieldDeadline) -> bool {
+        let current = current.deadline();
+        match self {
+            Self::Always => true,
+            Self::WithoutTtl => current.is_none(),
+            Self::WithTtl => current.is_some(),
+            Self::Later => current.is_some_and(|current| new > current),
+            Self::Earlier => current.is_none_or(|current| new < current),
+        }
+    }
 }

@@ -1,25 +1,26 @@
 //! `HSETEX`, `HGETEX` and `HGETDEL`, which combine an access to fields with a change of their TTLs.
-//!
-//! A small hash is stored as a JSON object, which cannot hold TTLs. `update_with_ttls` converts it
-//! if `NewTtls` says that a field will get one.
 
 use bytes::Bytes;
-use kvstore_service::{FieldTtl, Permission};
+use kvstore_service::FieldTtl;
 
-use super::{
-    access_options::{AccessArguments, FieldAccess, SetCondition},
-    arguments::{TtlChange, parse_fields},
-    expire::{edit_each, expiries, parse},
+use super::arguments::{
+    NO_FIELDS, REPEATED_FIELDS, TtlChange, parse_call, parse_fields, take_counted, unknown_argument,
 };
 use crate::{
-    commands::hashes::{
-        access::{NOTHING_ADDED, NewTtls, store, update, update_with_ttls},
-        lookups::values,
-        writes::{count_where, set_fields},
+    commands::{
+        hashes::{
+            lookups::values,
+            reader::expiries,
+            writes::{
+                NOTHING_ADDED, NewTtls, count_where, edit_each, edit_hash, edit_with_ttls,
+                edit_with_values, set_fields, writable_key,
+            },
+        },
+        options::expire_time::{EX, EXAT, PX, PXAT, TimeUnit},
     },
     error::CommandError,
     handler::{
-        arguments::split,
+        arguments::{keyword, split},
         command::{CommandContext, CommandResult},
     },
     protocol::reply::Reply,
@@ -34,7 +35,9 @@ pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let pairs = added.as_chunks().0;
 
     if let Some(condition) = condition {
-        check_write_permission(context, name)?;
+        // The permission is needed even if the condition prevents the write.
+        writable_key(context, name)?;
+
         // The condition requires either that all fields exist or that none does.
         let must_exist = condition == SetCondition::AllExist;
         if expiries(context, name, pairs)?.iter().any(|expiry| expiry.exists() != must_exist) {
@@ -43,14 +46,15 @@ pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     }
 
     // A deadline in the future needs a collection. Keeping or removing TTLs does not, and a
-    // deadline that has passed deletes the fields. `store` is the variant of `update` for a command
-    // that is sure to store `added`.
+    // deadline that has passed deletes the fields.
     let applied = match change {
         TtlChange::Set(ttl @ FieldTtl::Until(_)) => {
-            update_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))
+            edit_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))
         }
-        TtlChange::Set(ttl) => store(context, name, added, |hash| set_fields(hash, pairs, ttl)),
-        TtlChange::Delete => update(context, name, NOTHING_ADDED, |hash| {
+        TtlChange::Set(ttl) => {
+            edit_with_values(context, name, added, |hash| set_fields(hash, pairs, ttl))
+        }
+        TtlChange::Delete => edit_hash(context, name, NOTHING_ADDED, |hash| {
             count_where(hash, pairs, |hash, [field, _]| hash.remove(field))
         }),
     };
@@ -58,14 +62,14 @@ pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 }
 
 pub(crate) fn hgetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (name, parsed) = parse(context, arguments, |context, rest| {
+    let (name, parsed) = parse_call(context, arguments, |context, rest| {
         AccessArguments::parse(context, FieldAccess::Get, rest)
     })?;
     get_and_change(context, name, parsed.fields, parsed.change)
 }
 
 pub(crate) fn hgetdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (name, fields) = parse(context, arguments, |_, rest| parse_fields(rest))?;
+    let (name, fields) = parse_call(context, arguments, |_, rest| parse_fields(rest))?;
     get_and_change(context, name, fields, TtlChange::Delete)
 }
 
@@ -77,7 +81,9 @@ fn get_and_change(
     fields: &[Bytes],
     change: TtlChange,
 ) -> CommandResult {
-    check_write_permission(context, name)?;
+    // The permission is needed even if the command changes nothing.
+    writable_key(context, name)?;
+
     let reply = values(context, name, fields)?;
     if change == TtlChange::Set(FieldTtl::Keep) {
         return Ok(reply);
@@ -86,7 +92,7 @@ fn get_and_change(
     let mut replies = replies.into_iter();
 
     let expiring = if change.sets_deadline() { fields } else { &[] };
-    update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
+    edit_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let value = replies.next().unwrap_or(Reply::Null);
             match change {
@@ -98,8 +104,121 @@ fn get_and_change(
     })
 }
 
-/// A command that may write needs the permission even if it changes nothing.
-fn check_write_permission(context: &CommandContext<'_>, name: &[u8]) -> Result<(), CommandError> {
-    let key = context.key(name)?;
-    Ok(context.view.caller().check_key(Permission::Write, &key)?)
+/// The arguments of `HGETEX` or `HSETEX` after the key. The options may come before or after the
+/// list that starts with `FIELDS`.
+struct AccessArguments<'a> {
+    change: TtlChange,
+    pub(crate) condition: Option<SetCondition>,
+    /// For `HSETEX`, each field is followed by its value.
+    pub(crate) fields: &'a [Bytes],
+}
+
+/// The condition under which `HSETEX` sets its fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SetCondition {
+    NoneExists,
+    AllExist,
+}
+
+/// The two commands that combine an access to fields with a change of their TTLs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldAccess {
+    Get,
+    Set,
+}
+
+/// An option of `HGETEX` or `HSETEX`.
+enum AccessOption {
+    Fields,
+    /// A time follows.
+    Expire(TimeUnit),
+    Ttl(FieldTtl),
+    Condition(SetCondition),
+}
+
+impl<'a> AccessArguments<'a> {
+    pub(crate) fn parse(
+        context: &CommandContext<'_>,
+        access: FieldAccess,
+        mut rest: &'a [Bytes],
+    ) -> Result<Self, CommandError> {
+        let mut fields = None;
+        let mut change = None;
+        let mut condition = None;
+
+        while let Some(option) = rest.split_off_first() {
+            match AccessOption::parse(access, option)? {
+                AccessOption::Fields if fields.is_some() => return Err(REPEATED_FIELDS),
+                AccessOption::Fields => fields = Some(access.take_fields(&mut rest)?),
+                AccessOption::Expire(_) | AccessOption::Ttl(_) if change.is_some() => {
+                    return Err(access.repeated_ttl());
+                }
+                AccessOption::Expire(unit) => {
+                    let time = rest.split_off_first();
+                    let time = time.ok_or(CommandError::text("ERR missing expire time"))?;
+                    let deadline = unit.parse_field_deadline(context, access.command(), time)?;
+                    change = Some(TtlChange::until(context, deadline));
+                }
+                AccessOption::Ttl(ttl) => change = Some(TtlChange::Set(ttl)),
+                AccessOption::Condition(_) if condition.is_some() => {
+                    return Err(CommandError::text(
+                        "ERR Only one of FXX or FNX arguments can be specified",
+                    ));
+                }
+                AccessOption::Condition(parsed) => condition = Some(parsed),
+            }
+        }
+
+        let change = change.unwrap_or(TtlChange::Set(access.default_ttl()));
+        Ok(Self { change, condition, fields: fields.ok_or(NO_FIELDS)? })
+    }
+}
+
+impl AccessOption {
+    fn parse(access: FieldAccess, option: &[u8]) -> Result<Self, CommandError> {
+        Ok(match (keyword(option).as_str(), access) {
+            ("fields", _) => Self::Fields,
+            ("ex", _) => Self::Expire(EX),
+            ("px", _) => Self::Expire(PX),
+            ("exat", _) => Self::Expire(EXAT),
+            ("pxat", _) => Self::Expire(PXAT),
+            ("persist", FieldAccess::Get) => Self::Ttl(FieldTtl::Persist),
+            ("keepttl", FieldAccess::Set) => Self::Ttl(FieldTtl::Keep),
+            ("fnx", FieldAccess::Set) => Self::Condition(SetCondition::NoneExists),
+            ("fxx", FieldAccess::Set) => Self::Condition(SetCondition::AllExist),
+            _ => return Err(unknown_argument(option)),
+        })
+    }
+}
+
+impl FieldAccess {
+    const fn command(self) -> &'static str {
+        match self {
+            Self::Get => "hgetex",
+            Self::Set => "hsetex",
+        }
+    }
+
+    const fn default_ttl(self) -> FieldTtl {
+        match self {
+            Self::Get => FieldTtl::Keep,
+            Self::Set => FieldTtl::Persist,
+        }
+    }
+
+    const fn repeated_ttl(self) -> CommandError {
+        CommandError::text(match self {
+            Self::Get => "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
+            Self::Set => "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
+        })
+    }
+
+    fn take_fields<'a>(self, rest: &mut &'a [Bytes]) -> Result<&'a [Bytes], CommandError> {
+        if rest.is_empty() {
+            return Err(CommandError::arity(self.command()));
+        }
+
+        let strings_per_field = if self == Self::Set { 2 } else { 1 };
+        take_counted(rest, strings_per_field, "ERR invalid number of fields")
+    }
 }
