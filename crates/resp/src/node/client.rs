@@ -66,6 +66,19 @@ pub(crate) struct ClientFilter {
     pub(crate) age_seconds_min: Option<u64>,
 }
 
+impl ClientFilter {
+    /// A field of the filter that is not set matches every client.
+    pub(super) fn matches(&self, client: &ClientSettings, subscribers: &HashSet<u64>) -> bool {
+        self.user.as_ref().is_none_or(|user| client.user == *user)
+            && self.is_subscriber.is_none_or(|wanted| subscribers.contains(&client.id) == wanted)
+            && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
+            && self.except_id != Some(client.id)
+            && self.address.as_deref().is_none_or(|address| client.address() == address)
+            && self.listed_user.as_deref().is_none_or(|user| client.listed_user() == user)
+            && self.age_seconds_min.is_none_or(|age| client.age_seconds() >= age)
+    }
+}
+
 /// The mode set by `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
@@ -127,7 +140,8 @@ impl ClientSettings {
         self.tracking.as_ref().is_some_and(|tracking| tracking.options.skips_own_writes)
     }
 
-    /// Returns the reply to `CLIENT GETREDIR`, which is -1 without tracking and 0 without a redirect.
+    /// Returns the reply to `CLIENT GETREDIR`, which is -1 without tracking and 0 without a
+    /// redirect.
     pub(crate) fn redirect_id(&self) -> i64 {
         let Some(tracking) = &self.tracking else { return -1 };
         tracking.options.redirect.as_ref().map_or(0, |redirect| redirect.id.cast_signed())

@@ -3,7 +3,6 @@
 pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod client_activity;
-mod client_list;
 mod cursor_numbers;
 pub(crate) mod event_flags;
 pub(crate) mod flushes;

@@ -14,11 +14,24 @@ use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
 use crate::node::{
-    channels::Channels, client::ClientSettings, flushes::Flushes, function_cache::FunctionCache,
-    keyspace::Keyspace, memory_shares::MemoryShares, metrics::CommandMetrics, monitors::Monitors,
-    outage::OutageMonitor, scan_cursors::ScanCursors, script_cache::ScriptCache,
-    tracking::tracker::Tracker, traffic_rates::TrafficRates, unique_time::UniqueTime,
-    unsupported::UnsupportedCommands, wait_queues::WaitQueues, watch_counts::WatchCounts,
+    channels::Channels,
+    client::{ClientFilter, ClientSettings},
+    client_activity::Interruption,
+    flushes::Flushes,
+    function_cache::FunctionCache,
+    keyspace::Keyspace,
+    memory_shares::MemoryShares,
+    metrics::CommandMetrics,
+    monitors::Monitors,
+    outage::OutageMonitor,
+    scan_cursors::ScanCursors,
+    script_cache::ScriptCache,
+    tracking::tracker::Tracker,
+    traffic_rates::TrafficRates,
+    unique_time::UniqueTime,
+    unsupported::UnsupportedCommands,
+    wait_queues::WaitQueues,
+    watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -153,5 +166,31 @@ impl RespNode {
         for client in self.clients.lock().values() {
             client.activity.wake();
         }
+    }
+
+    /// Returns this node's lines of `CLIENT LIST`.
+    pub(crate) fn list_clients(&self, filter: &ClientFilter) -> String {
+        self.find_clients(filter).iter().map(|client| client.info_line(self.address)).collect()
+    }
+
+    /// Returns the number of this node's connections that were affected.
+    pub(crate) fn interrupt_clients(&self, filter: &ClientFilter, how: Interruption) -> usize {
+        let mut affected = 0;
+        for client in self.find_clients(filter) {
+            if client.activity.interrupt(how) {
+                affected += 1;
+            }
+        }
+        affected
+    }
+
+    /// Returns the connections that match the filter and have not been killed.
+    pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
+        let subscribers = self.channels.subscriber_ids();
+        let clients = self.clients.lock();
+        let found = clients
+            .values()
+            .filter(|client| filter.matches(client, &subscribers) && !client.activity.is_killed());
+        found.cloned().collect()
     }
 }

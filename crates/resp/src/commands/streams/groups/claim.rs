@@ -5,9 +5,8 @@ use kvstore_types::CollectionKind::Stream;
 
 use super::{
     common::find_group,
-    delivery::Delivery,
+    delivery::{ClaimOptions, ClaimOutcome, Delivery, ID_REPLY_BYTES},
     pending_scan::PendingScan,
-    transfer::{ClaimOptions, ClaimOutcome, ID_REPLY_BYTES},
 };
 use crate::{
     commands::{
