@@ -1,14 +1,10 @@
 //! Limits and timeouts of the Redis protocol frontend.
 //!
-//! The comments use these terms:
+//! An *async worker* is a runtime thread that many connections share. Slow work moves to a
+//! *blocking thread*. In the name of a constant, `INLINE` means "on an async worker".
 //!
-//! - An *async worker* is a runtime thread that many connections share. Slow work moves to a
-//!   *blocking thread*. In the name of a constant, `INLINE` means "on an async worker".
-//! - A *run* is a group of pipelined commands that are executed together.
-//! - A *paged* collection stores its elements in separate entries instead of under its key.
-//! - A *receipt* is a log entry's copy of the replies to a transaction that a follower has
-//!   forwarded to the leader.
-//! - A node that stops or cannot serve *releases* its clients by closing their connections.
+//! [`connection`](crate::connection) and [`execution`](crate::execution) explain runs, receipts and
+//! the release of clients.
 
 use std::time::Duration;
 

@@ -20,6 +20,9 @@
 //! - `with_source` names the command that takes a script's source instead of its digest.
 //!
 //! The number that a row passes to `counters`, 1 or -1, says whether the command adds or subtracts.
+//!
+//! The handlers have a module for each of Redis's command groups. `collections`, `options` and
+//! `value_types` have the code that several groups share.
 
 mod bitmaps;
 mod clients;

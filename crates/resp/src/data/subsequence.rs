@@ -9,21 +9,21 @@ const STRIP_COLUMNS: usize = u64::BITS as usize;
 
 /// A part of the subsequence that is contiguous in both strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CommonRun {
+pub(crate) struct CommonSubstring {
     pub(crate) first_start: usize,
     pub(crate) second_start: usize,
     pub(crate) length: usize,
 }
 
-/// Returns the memory that [`common_runs`] needs for strings of these lengths.
+/// Returns the memory that [`common_substrings`] needs for strings of these lengths.
 pub(crate) const fn table_bytes(first: usize, second: usize) -> usize {
     let words = first.saturating_mul(second.div_ceil(STRIP_COLUMNS));
     words.saturating_mul(size_of::<u64>()).saturating_add(first)
 }
 
-/// Returns the runs of a longest common subsequence, from the last to the first. If there are
+/// Returns the substrings of a longest common subsequence, from the last to the first. If there are
 /// several such subsequences, this chooses the same one as Redis.
-pub(crate) fn common_runs(first: &[u8], second: &[u8]) -> Vec<CommonRun> {
+pub(crate) fn common_substrings(first: &[u8], second: &[u8]) -> Vec<CommonSubstring> {
     if first.is_empty() {
         return Vec::new();
     }
@@ -32,7 +32,7 @@ pub(crate) fn common_runs(first: &[u8], second: &[u8]) -> Vec<CommonRun> {
     // These are the lengths of the prefixes that remain to be matched.
     let mut rows = first.len();
     let mut columns = second.len();
-    let mut runs = Vec::new();
+    let mut substrings = Vec::new();
     while rows > 0 && columns > 0 {
         let pairs = first.iter().take(rows).rev().zip(second.iter().take(columns).rev());
         let length = pairs.take_while(|(a, b)| a == b).count();
@@ -40,14 +40,14 @@ pub(crate) fn common_runs(first: &[u8], second: &[u8]) -> Vec<CommonRun> {
         if length > 0 {
             rows -= length;
             columns -= length;
-            runs.push(CommonRun { first_start: rows, second_start: columns, length });
+            substrings.push(CommonSubstring { first_start: rows, second_start: columns, length });
         } else if table.grows_at(rows - 1, columns - 1) {
             rows -= 1;
         } else {
             columns -= 1;
         }
     }
-    runs
+    substrings
 }
 
 struct LengthTable {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_form_a_longest_common_subsequence() {
+    fn substrings_form_a_longest_common_subsequence() {
         let mut random = StdRng::seed_from_u64(1);
         let lengths = [0, 1, 2, 63, 64, 65, 128, 300];
 
@@ -125,17 +125,20 @@ mod tests {
                 let [first, second] = pair.map(|length| {
                     Vec::from_iter((0..length).map(|_| random.random_range(0..=byte_max)))
                 });
-                let runs = common_runs(&first, &second);
+                let substrings = common_substrings(&first, &second);
 
                 let (mut first_rest, mut second_rest) = (&first[..], &second[..]);
-                for run in &runs {
-                    let in_first = &first_rest[run.first_start..][..run.length];
-                    assert_eq!(in_first, &second_rest[run.second_start..][..run.length]);
-                    first_rest = &first_rest[..run.first_start];
-                    second_rest = &second_rest[..run.second_start];
+                for substring in &substrings {
+                    let in_first = &first_rest[substring.first_start..][..substring.length];
+                    assert_eq!(
+                        in_first,
+                        &second_rest[substring.second_start..][..substring.length]
+                    );
+                    first_rest = &first_rest[..substring.first_start];
+                    second_rest = &second_rest[..substring.second_start];
                 }
 
-                let length: usize = runs.iter().map(|run| run.length).sum();
+                let length: usize = substrings.iter().map(|substring| substring.length).sum();
                 assert_eq!(length, classic_length(&first, &second), "{pair:?} {byte_max}");
             }
         }

@@ -14,8 +14,7 @@ use crate::{
     limits::RUN_KEYS_MAX,
 };
 
-/// Copying this many bytes counts as one step, the unit in which [`CommandCall::steps`] estimates
-/// the cost of a command.
+/// Copying this many bytes counts as one [step](CommandCall::steps).
 pub(crate) const STEP_BYTES: usize = 256;
 
 #[derive(Debug, Clone)]
@@ -30,7 +29,7 @@ impl CommandCall {
         self.arguments.len() + 1
     }
 
-    /// Estimates the cost of the call in steps of work.
+    /// Estimates the work of the call in *steps*, each of which stands for one small operation.
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
         let extra = self.spec.options.steps.map_or(0, |steps| steps(&self.arguments));

@@ -1,8 +1,8 @@
 //! Calls the handler of a command. A [`CommandSpec`] is a row of the command table, and its handler
 //! runs in a [`CommandContext`]. The handlers themselves are in `commands/`.
 //!
-//! Hash commands keep parsed hashes in a cache, which can be newer than the view. Those hashes are
-//! written back before any other command sees them.
+//! Hash commands keep parsed hashes in a cache, which can be newer than the
+//! [view](TransactionView). Those hashes are written back before any other command sees them.
 
 use std::sync::Arc;
 
@@ -106,8 +106,8 @@ impl CommandContext<'_> {
         self.deadline.check()
     }
 
-    /// Charges memory to the reply budget. A command calls this while it builds a reply that may be
-    /// large.
+    /// Counts memory against the node's reply budget, and fails if that budget is exhausted. A
+    /// command calls this while it builds a reply that may be large.
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), CommandError> {
         self.state.meter.add(&self.node.reply_budget, bytes)
     }

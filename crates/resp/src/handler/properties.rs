@@ -143,8 +143,8 @@ pub(crate) struct CommandOptions {
     /// Computes how much of an entry must be read before the command runs: nothing, its header or
     /// its value. The result replaces the fixed requirement in the command's row.
     pub(crate) needs: Option<FromArguments<ReadRequirement>>,
-    /// Returns extra *steps*, which are the unit in which the work of a call is estimated. They are
-    /// added to the steps that follow from the number and the size of the arguments.
+    /// Returns extra [steps](super::call::CommandCall::steps), which are added to those that follow
+    /// from the number and the size of the arguments.
     pub(crate) steps: Option<FromArguments<usize>>,
     /// Whether a read can take as long as a listing.
     pub(crate) is_slow: Option<FromArguments<bool>>,
@@ -159,8 +159,8 @@ pub(crate) struct CommandOptions {
     /// Produces the puts of a call that is valid, does not depend on stored data and replies `OK`.
     /// Returns `None` for any other call.
     pub(crate) puts: Option<PlainPuts>,
-    /// Returns a *patch* with the same effect as the call, which is an edit that the store applies
-    /// to the current value. A patch cannot conflict, even if other nodes write its key.
+    /// Returns a [patch](crate::execution) with the same effect as the call. A patch cannot
+    /// conflict, even if other nodes write its key.
     pub(crate) patch: Option<FromTime<Option<(Edit, Expiry)>>>,
     /// The index of the first argument that is usually a member of a collection, and which of that
     /// member's stored data the command needs.

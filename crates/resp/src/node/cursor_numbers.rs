@@ -1,5 +1,5 @@
-//! Chooses the numbers of `SCAN` cursors. An ordinary cursor is random. A *marked* cursor, which
-//! belongs to a scan that has restarted, comes from a reserved range and encodes its time of issue.
+//! Chooses the numbers of `SCAN` cursors. An ordinary cursor is random, and a
+//! [marked](super::scan_cursors) one encodes its time of issue.
 
 use std::{ops::Range, time::Duration};
 

@@ -1,11 +1,10 @@
 //! The queue of messages waiting to be sent to one connection, and the limits at which a slow
-//! subscriber is disconnected. Messages are added in *delivery rounds*, one for each page of the
-//! store's change feed.
+//! subscriber is disconnected. Messages are added in the rounds of the delivery task
+//! (`channels/delivery_task.rs`).
 //!
 //! A subscription's messages must follow its confirmation. That confirmation can be delayed by
-//! *barriers*, which keep a connection's replies behind earlier messages
-//! (`connection/barriers.rs`). Until the connection has passed those barriers, the subscription's
-//! messages are *held back*, and so is everything after them in the queue.
+//! [barriers](crate::connection). Until the connection has passed those barriers, the
+//! subscription's messages are *held back*, and so is everything after them in the queue.
 
 use std::{
     collections::VecDeque,

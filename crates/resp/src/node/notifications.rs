@@ -13,7 +13,7 @@ use crate::{
 };
 
 const FEED_WAIT: Duration = Duration::from_secs(1);
-/// Each page of the change feed is delivered with a new *round* number, at which a subscriber's
+/// Each page of the change feed is delivered with a new round number, at which a subscriber's
 /// queue checks its size limit. Notifications start far from the rounds of published messages.
 const FIRST_ROUND: u64 = 1 << 63;
 

@@ -1,4 +1,5 @@
-//! The commands that work on many bits of a string: `BITCOUNT`, `BITPOS` and `BITOP`.
+//! The bitmap commands. This file has those that work on many bits of a string: `BITCOUNT`, `BITPOS`
+//! and `BITOP`.
 
 mod bit_integer;
 pub(super) mod bitfield;

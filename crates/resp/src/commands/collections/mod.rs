@@ -1,5 +1,10 @@
 //! Opens, reads and edits collections, for the commands on lists, sets, sorted sets, streams and
-//! large hashes. The *rank* of an element is its position in the collection, counted from 0.
+//! large hashes.
+//!
+//! The *rank* of an element is its position in the collection, counted from 0. The commands convert
+//! the indexes, scores and IDs in their arguments to ranks, and then read or remove a range of
+//! ranks. The parts of an element, such as its sort key and its payload, are described at
+//! [`Element`].
 
 pub(super) mod multi_pop;
 pub(super) mod random_sample;

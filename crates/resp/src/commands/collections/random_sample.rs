@@ -1,5 +1,4 @@
-//! Chooses random elements for `SRANDMEMBER`, `ZRANDMEMBER` and `HRANDFIELD`. The *rank* of an
-//! element is its position in the collection, counted from 0.
+//! Chooses random elements for `SRANDMEMBER`, `ZRANDMEMBER` and `HRANDFIELD`.
 
 use bytes::Bytes;
 use kvstore_service::{Collection, Element};

@@ -1,8 +1,5 @@
-//! Builds the replies for a range of a collection's elements. The range consists of *ranks*, which
-//! are positions counted from 0.
-//!
-//! The replies are *charged* as they are built. That counts their memory against the node's reply
-//! budget, and fails the command if the budget is exhausted.
+//! Builds the replies for a range of a collection's elements, and
+//! [charges](CommandContext::charge) their memory as they are built.
 
 use std::ops::{ControlFlow, Range};
 

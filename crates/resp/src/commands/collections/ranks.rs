@@ -1,5 +1,4 @@
-//! Selects ranges of a collection. The *rank* of an element is its position in the collection,
-//! counted from 0.
+//! Selects ranges of [ranks](super) in a collection.
 
 use std::ops::Range;
 

@@ -1,10 +1,9 @@
-//! Ends a consumer's reply before it grows too large, so that a backlog of any size arrives in
-//! pieces. The size depends on the server's settings, and not on the memory that is free.
+//! Ends a reply before it grows too large, for a client that reads a stream or pops elements in a
+//! loop. Such a client asks again for the rest, so a backlog of any size arrives in pieces. The size
+//! depends on the server's settings, and not on the memory that is free.
 //!
-//! A *consumer* is a client that reads a stream or pops elements in a loop, and so asks again for
-//! the rest. One `ReplyLimit` covers all keys of a command. It ends the reply when the bytes, the
-//! number of elements or the time run out, but never before the first element of a key. The *reply
-//! budget* is the memory that all replies on this node share.
+//! One `ReplyLimit` covers all keys of a command. It ends the reply when the bytes, the number of
+//! elements or the time run out, but never before the first element of a key.
 
 use std::{
     ops::{ControlFlow, Range},

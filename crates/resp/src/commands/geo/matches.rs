@@ -1,5 +1,5 @@
 //! Reads the members of a sorted set that are inside the area of a search, and applies the order
-//! and the count. Their memory is *charged*, which counts it against the node's reply budget.
+//! and the count. Their memory is [charged](CommandContext::charge) to the reply budget.
 
 use bytes::Bytes;
 use kvstore_service::{Collection, Element, score_key};

@@ -1,4 +1,5 @@
-//! Commands for keys of any type: `DEL`, `EXISTS`, `TYPE`, `RENAME`, `COPY` and `MOVE`.
+//! The commands for keys of any type. This file has `DEL`, `EXISTS`, `TYPE`, `RENAME`, `COPY` and
+//! `MOVE`.
 
 pub(super) mod flush;
 mod matching_names;

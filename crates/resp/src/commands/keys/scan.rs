@@ -1,9 +1,9 @@
 //! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They see only the keys that
 //! the caller may read.
 //!
-//! A `SCAN` cursor is a number for which this node remembers the last key that was covered. If the
-//! node does not know a cursor, it restarts the scan and *marks* the later cursors. An unknown
-//! marked cursor can be rejected, so that a scan does not restart forever (`scan_cursors.rs`).
+//! A `SCAN` cursor is a number for which this node remembers the last key that was covered.
+//! [`scan_cursors`](crate::node::scan_cursors) decides whether an unknown cursor restarts the scan
+//! or is rejected.
 
 use std::time::Instant;
 

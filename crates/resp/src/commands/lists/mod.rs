@@ -1,7 +1,7 @@
-//! The list commands that push elements or address them by index.
+//! The list commands. This file has those that push elements or address them by index.
 //!
-//! An *index* is a position as the client gives it, and counts from the end if it is negative. A
-//! *rank* is a position counted from 0 at the left end.
+//! The [ranks](super::collections) of a list start at its left end. An *index* is a position as the
+//! client gives it, and counts from the end if it is negative.
 
 pub(super) mod pops;
 pub(super) mod search;

@@ -1,7 +1,7 @@
 //! The list commands that search for a value: `LINSERT`, `LREM` and `LPOS`.
 //!
-//! A *rank* is a position counted from 0 at the left end. `Collection::find` calls its closure with
-//! the rank of each match, and continues while the closure returns `true`.
+//! `Collection::find` calls its closure with the rank of each match, and continues while the closure
+//! returns `true`.
 
 use std::ops::Range;
 

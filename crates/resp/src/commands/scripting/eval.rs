@@ -1,9 +1,9 @@
 //! `EVAL` and its variants.
 //!
-//! A transaction can start on an *async worker*, where it must not block or run for long. There,
-//! `require_thread` fails, and the transaction is rolled back and runs again on a blocking thread.
-//! If a script is interrupted on an async worker, its next `SCRIPT_RUNS_ON_THREAD` runs move to a
-//! thread before the script starts, so that its work is not done twice.
+//! A transaction can start on an [async worker](crate::limits), where it must not block or run for
+//! long. There, `require_thread` fails, and the transaction is rolled back and runs again on a
+//! blocking thread. If a script is interrupted on an async worker, its next `SCRIPT_RUNS_ON_THREAD`
+//! runs move to a thread before the script starts, so that its work is not done twice.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

@@ -1,4 +1,5 @@
-//! Small server commands: `PING`, `ECHO`, `TIME`, `WAIT`, `WAITAOF` and `ROLE`.
+//! The commands that concern the server. This file has the small ones: `PING`, `ECHO`, `TIME`,
+//! `WAIT`, `WAITAOF` and `ROLE`.
 
 pub(super) mod command_info;
 pub(super) mod config;

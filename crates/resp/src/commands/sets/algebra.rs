@@ -1,7 +1,4 @@
 //! Unions, intersections and differences of sets.
-//!
-//! `detached` copies a member, so that a reply with only a few members of a page does not keep that
-//! whole page in memory.
 
 use std::{collections::HashSet, ops::ControlFlow};
 

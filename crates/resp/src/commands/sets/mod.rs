@@ -1,7 +1,5 @@
-//! The set commands. Members are returned in the order in which they were added.
-//!
-//! A member's *rank* is its index in that order, and its *payload* is its bytes. `detached` copies
-//! a payload, so that a reply does not keep the whole page that stores the member in memory.
+//! The set commands. Members are [ranked](super::collections) and returned in the order in which
+//! they were added. An element's payload has the bytes of its member.
 
 pub(super) mod algebra;
 

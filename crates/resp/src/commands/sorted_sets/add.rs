@@ -1,5 +1,4 @@
-//! Implements `ZADD` and `ZINCRBY`. A *sort key* is the form of a score by which a sorted set
-//! orders its members.
+//! Implements `ZADD` and `ZINCRBY`.
 
 use bytes::Bytes;
 use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};

@@ -1,5 +1,5 @@
 //! Implements `ZUNION`, `ZINTER`, `ZDIFF` and their variants, by parsing their arguments and
-//! formatting the result of `sorted_combination.rs`.
+//! formatting the result of `combination.rs`.
 
 use std::num::NonZeroU64;
 

@@ -1,8 +1,6 @@
-//! Parses the bounds of a range in a sorted set, and converts them to a half-open range of *ranks*,
-//! which count the elements from 0 at the lowest score.
+//! Parses the bounds of a range in a sorted set, and converts them to a half-open range of ranks.
 //!
-//! A *sort key* is an integer that orders like its score, so the position after a score is the
-//! position before its sort key plus 1.
+//! Sort keys are integers, so the position after a score is the position before its sort key plus 1.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Computes the union, intersection or difference of sorted sets, for `sorted_algebra.rs`. The
+//! Computes the union, intersection or difference of sorted sets, for `algebra.rs`. The
 //! members of a plain set have the score 1.
 
 use std::{collections::HashMap, num::NonZeroU64, ops::ControlFlow};

@@ -1,4 +1,7 @@
-//! The sorted set commands that read single members or pop them.
+//! The sorted set commands. This file has those that read single members or pop them.
+//!
+//! The [ranks](super::collections) of a sorted set start at its lowest score. A member's sort key is
+//! an integer that orders like its score.
 
 pub(super) mod add;
 pub(super) mod algebra;

@@ -1,5 +1,5 @@
 //! The sorted set commands that read, count or remove a range by rank, score or member. Every range
-//! is first converted to *ranks*, which count the elements from 0 at the lowest score.
+//! is first converted to ranks.
 
 use std::ops::Range;
 

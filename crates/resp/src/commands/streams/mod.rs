@@ -1,8 +1,8 @@
-//! The commands that add and remove the entries of a stream.
+//! The stream commands. This file has those that add and remove entries.
 //!
 //! An entry's ID is a `u128` with the milliseconds in its high half and the sequence number in its
-//! low half. An entry's *rank* is its position in the stream, counted from 0. `rank_of(id)` counts
-//! the entries below an ID, and `rank_after(id)` also counts the entry with that ID.
+//! low half. Two methods convert an ID to a [rank](super::collections): `rank_of(id)` counts the
+//! entries below the ID, and `rank_after(id)` also counts the entry with that ID.
 
 pub(super) mod groups;
 mod ids;

@@ -1,7 +1,4 @@
 //! `XRANGE`, `XREVRANGE` and `XREAD`, which read the entries of a stream.
-//!
-//! An entry's *rank* is its position in the stream, counted from 0. `rank_of(id)` counts the
-//! entries below an ID, and `rank_after(id)` also counts the entry with that ID.
 
 use std::ops::Range;
 

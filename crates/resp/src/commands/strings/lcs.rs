@@ -1,12 +1,11 @@
-//! Implements `LCS`, which finds the longest common subsequence of two strings. A *run* is a part
-//! of that subsequence that is contiguous in both strings.
+//! Implements `LCS`, which finds the longest common subsequence of two strings.
 
 use bytes::Bytes;
 use kvstore_types::Projection;
 
 use crate::{
     commands::value_types::type_name,
-    data::subsequence::{CommonRun, common_runs, table_bytes},
+    data::subsequence::{CommonSubstring, common_substrings, table_bytes},
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
@@ -22,18 +21,22 @@ pub(crate) fn lcs(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Comm
     let second = read_operand(context, second)?;
     let options = LcsOptions::parse(options)?;
 
-    let runs = find_runs(context, &first, &second)?;
-    let length = runs.iter().map(|run| run.length).sum();
+    let substrings = find_substrings(context, &first, &second)?;
+    let length = substrings.iter().map(|substring| substring.length).sum();
 
     let reply = if options.idx {
-        let long_runs = runs.into_iter().filter(|run| run.length >= options.min_match_len);
-        let matches = long_runs.map(|run| run_reply(run, &options)).collect();
+        let long_substrings =
+            substrings.into_iter().filter(|substring| substring.length >= options.min_match_len);
+        let matches =
+            long_substrings.map(|substring| substring_reply(substring, &options)).collect();
         Reply::map([("matches", Reply::Array(matches)), ("len", Reply::count(length))])
     } else if options.len {
         Reply::count(length)
     } else {
-        let bytes_of = |run: &CommonRun| first.iter().skip(run.first_start).take(run.length);
-        Reply::bulk(Vec::from_iter(runs.iter().rev().flat_map(bytes_of).copied()))
+        let bytes_of = |substring: &CommonSubstring| {
+            first.iter().skip(substring.first_start).take(substring.length)
+        };
+        Reply::bulk(Vec::from_iter(substrings.iter().rev().flat_map(bytes_of).copied()))
     };
 
     context.charge(reply.memory_bytes())?;
@@ -51,11 +54,11 @@ fn read_operand(context: &mut CommandContext<'_>, name: &[u8]) -> Result<Bytes, 
 }
 
 /// Compares the strings within the limits on time and memory.
-fn find_runs(
+fn find_substrings(
     context: &mut CommandContext<'_>,
     first: &[u8],
     second: &[u8],
-) -> Result<Vec<CommonRun>, CommandError> {
+) -> Result<Vec<CommonSubstring>, CommandError> {
     let prefix_pairs = (first.len() + 1).saturating_mul(second.len() + 1);
     if prefix_pairs > LCS_PREFIX_PAIRS_MAX {
         let text = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
@@ -65,26 +68,27 @@ fn find_runs(
     // The time depends on the table's size, and on a walk back through the strings.
     let bytes = table_bytes(first.len(), second.len());
     if bytes + second.len() <= INLINE_LCS_BYTES_MAX {
-        return Ok(common_runs(first, second));
+        return Ok(common_substrings(first, second));
     }
 
     context.view.require_thread()?;
     let _reservation = context.view.reserve(bytes)?;
-    let runs = common_runs(first, second);
+    let substrings = common_substrings(first, second);
 
     context.check_deadline()?;
-    Ok(runs)
+    Ok(substrings)
 }
 
-/// Returns the first and last index of a run in each string.
-fn run_reply(run: CommonRun, options: &LcsOptions) -> Reply {
+/// Returns the first and last index of a substring in each string.
+fn substring_reply(substring: CommonSubstring, options: &LcsOptions) -> Reply {
     let indexes_from = |start: usize| {
-        Reply::Array(vec![Reply::count(start), Reply::count(start + run.length - 1)])
+        Reply::Array(vec![Reply::count(start), Reply::count(start + substring.length - 1)])
     };
 
-    let mut fields = vec![indexes_from(run.first_start), indexes_from(run.second_start)];
+    let mut fields =
+        vec![indexes_from(substring.first_start), indexes_from(substring.second_start)];
     if options.with_match_len {
-        fields.push(Reply::count(run.length));
+        fields.push(Reply::count(substring.length));
     }
     Reply::Array(fields)
 }
@@ -94,11 +98,11 @@ fn run_reply(run: CommonRun, options: &LcsOptions) -> Reply {
 struct LcsOptions {
     /// Reply with the length instead of the subsequence.
     len: bool,
-    /// Reply with the runs and the length.
+    /// Reply with the substrings and the length.
     idx: bool,
-    /// Omit shorter runs from the reply to `IDX`.
+    /// Omit shorter substrings from the reply to `IDX`.
     min_match_len: usize,
-    /// Add its length to each run.
+    /// Add its length to each substring.
     with_match_len: bool,
 }
 

@@ -1,4 +1,5 @@
-//! `GET`, `SET` and their variants. Reading a hash as a string returns its JSON text.
+//! The string commands. This file has `GET`, `SET` and their variants. Reading a hash as a string
+//! returns its JSON text.
 
 pub(super) mod counters;
 pub(super) mod lcs;

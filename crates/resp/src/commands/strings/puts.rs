@@ -1,4 +1,4 @@
-//! Expresses the string commands that overwrite keys unconditionally as plain *puts*, so that a
+//! Passes the string commands that overwrite keys unconditionally to a [`PutSink`], so that a
 //! connection can write them without a transaction. The command table refers to these functions.
 
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Selects the members of a sorted set that a search must examine. They are given as *ranks*, which
-//! count the members from 0 at the lowest score.
+//! Selects the members of a sorted set that a search must examine. They are given as ranges of
+//! [ranks](crate::commands::collections).
 //!
 //! A search starts with the grid cell around its center and that cell's eight neighbors. These can
 //! be far larger than the area. A sorted set can count the members of a cell without reading them,

@@ -1,6 +1,5 @@
-//! Puts a message in the *mailbox*, which is the outgoing queue, of each of its receivers. The
-//! receivers share one copy of the message, whose memory is reserved until the last of them has
-//! sent it.
+//! Puts a message in the [mailbox](crate::node::mailbox) of each of its receivers. The receivers
+//! share one copy of the message, whose memory is reserved until the last of them has sent it.
 
 use std::{
     sync::Arc,

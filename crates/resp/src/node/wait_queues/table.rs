@@ -1,9 +1,8 @@
 //! The queues of blocked clients, and the rules for which of them a change wakes.
 //!
 //! Popping from a list or a sorted set removes the element, so only the oldest clients are woken.
-//! Reading a stream removes nothing, so all of its plain readers are woken. A *consumer* reads a
-//! stream as a member of a group and competes with the other members, so only the oldest consumers
-//! of each group are woken.
+//! Reading a stream removes nothing, so all of its plain readers are woken. The consumers of a
+//! group compete with each other, so only the oldest consumers of each group are woken.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! The commands for the consumer groups of streams.
+//! The commands for the consumer groups of streams. As in Redis, an entry is *pending* from its
+//! delivery to a consumer until it is acknowledged.
 
 pub(crate) mod admin;
 pub(crate) mod claim;

@@ -1,5 +1,4 @@
-//! Implements `XPENDING`, which lists the entries that were delivered to a group but not
-//! acknowledged.
+//! Implements `XPENDING`, which lists a group's pending entries.
 
 use bytes::Bytes;
 use kvstore_service::{Collection, Consumer, ConsumerGroup};

@@ -1,6 +1,5 @@
-//! Iterates over the *pending* entries of a consumer group, which were delivered but not
-//! acknowledged, while a command changes them. The scan reads growing batches, so that a command
-//! that stops early reads little.
+//! Iterates over the pending entries of a consumer group while a command changes them. The scan
+//! reads growing batches, so that a command that stops early reads little.
 
 use kvstore_service::{Collection, Consumer, ConsumerGroup, PendingEntry};
 
