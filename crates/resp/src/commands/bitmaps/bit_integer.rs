@@ -22,7 +22,7 @@ pub(super) struct Bitfield {
 impl Bitfield {
     /// Parses an encoding such as `i16`, and an offset. An offset that starts with `#` counts
     /// fields instead of bits.
-    pub(crate) fn parse(encoding: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
+    pub(super) fn parse(encoding: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
         let (is_signed, digits, width_max) = match encoding {
             [b'i', digits @ ..] => (true, digits, 64),
             [b'u', digits @ ..] => (false, digits, 63),
@@ -51,7 +51,7 @@ impl Bitfield {
     }
 
     /// Returns the smallest and the largest number that fit in the field.
-    pub(crate) const fn range(self) -> (i64, i64) {
+    pub(super) const fn range(self) -> (i64, i64) {
         if self.is_signed {
             (i64::MIN >> (64 - self.width), i64::MAX >> (64 - self.width))
         } else {
@@ -83,7 +83,7 @@ impl Bitfield {
     }
 
     /// Reads the field. Bits after the end of the string count as zeros.
-    pub(crate) fn read(self, bytes: &[u8]) -> i64 {
+    pub(super) fn read(self, bytes: &[u8]) -> i64 {
         let mut number = 0_i64;
         for (index, mask) in self.bits() {
             let is_set = bytes.get(index).is_some_and(|byte| byte & mask != 0);
@@ -97,7 +97,7 @@ impl Bitfield {
 
     /// Writes as many of the number's low bits as fit in the field. The caller has already padded
     /// the string to [`Self::end_byte`].
-    pub(crate) fn write(self, bytes: &mut [u8], number: i128) {
+    pub(super) fn write(self, bytes: &mut [u8], number: i128) {
         for (shift, (index, mask)) in self.bits().rev().enumerate() {
             if let Some(byte) = bytes.get_mut(index) {
                 *byte = if (number >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };

@@ -15,7 +15,7 @@ use crate::{
 
 /// Lists the connections that use the caller's token, or all connections if the caller is an
 /// administrator.
-pub(crate) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
+pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
     let sees_all = context.view.caller().has(Permission::Admin);
     let mut filter = ClientFilter {
         user: (!sees_all).then(|| context.client.user.clone()),

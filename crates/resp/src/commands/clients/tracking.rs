@@ -34,7 +34,7 @@ struct TrackingArguments<'a> {
     skips_own_writes: bool,
 }
 
-pub(crate) fn tracking(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn tracking(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([switch], arguments) = split(arguments)?;
     let arguments = TrackingArguments::parse(context, arguments)?;
 

@@ -1,10 +1,11 @@
 //! Opens, reads and edits collections, for the commands on lists, sets, sorted sets, streams and
 //! large hashes.
 //!
+//! An [`Element`] has a *sort key*, the number by which its collection orders it, such as a score
+//! or a stream ID. Its *payload* has its bytes.
+//!
 //! The *rank* of an element is its position in the collection, counted from 0. The commands convert
-//! the indexes, scores and IDs in their arguments to ranks, and then read or remove a range of
-//! ranks. The parts of an element, such as its sort key and its payload, are described at
-//! [`Element`].
+//! the indexes, scores and IDs in their arguments to ranks, and then read or remove those ranks.
 
 pub(super) mod multi_pop;
 pub(super) mod random_sample;

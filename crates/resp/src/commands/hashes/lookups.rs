@@ -29,7 +29,7 @@ pub(crate) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 }
 
 /// Returns an array with the value of each field.
-pub(crate) fn values(
+pub(super) fn values(
     context: &mut CommandContext<'_>,
     name: &[u8],
     fields: &[Bytes],

@@ -15,7 +15,7 @@ use crate::{
 
 /// Reads a hash with the closure for its form. The first closure also gets a builder, which turns
 /// the names and values of a document into replies.
-pub(crate) fn read<T>(
+pub(super) fn read<T>(
     context: &mut CommandContext<'_>,
     name: &[u8],
     document: impl FnOnce(&HashDocument, &mut HashReplyBuilder<'_, '_>) -> Result<T, CommandError>,
@@ -59,7 +59,7 @@ pub(super) fn expiries<const N: usize>(
 
 /// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.
 pub(super) struct HashReplyBuilder<'a, 'b> {
-    pub(crate) context: &'a mut CommandContext<'b>,
+    pub(super) context: &'a mut CommandContext<'b>,
     /// Whether replies may be slices of the stored value. A large value keeps its memory
     /// reservation for as long as a slice of it exists. A small value has no reservation, so its
     /// elements are copied.
@@ -67,7 +67,7 @@ pub(super) struct HashReplyBuilder<'a, 'b> {
 }
 
 impl HashReplyBuilder<'_, '_> {
-    pub(crate) fn reply(&mut self, element: Option<HashElement<'_>>) -> CommandResult {
+    pub(super) fn reply(&mut self, element: Option<HashElement<'_>>) -> CommandResult {
         let context = &mut *self.context;
         context.check_deadline()?;
         let Some(element) = element else {
@@ -86,7 +86,7 @@ impl HashReplyBuilder<'_, '_> {
         Ok(Reply::bulk(bytes.into_owned()))
     }
 
-    pub(crate) fn replies<'e>(
+    pub(super) fn replies<'e>(
         &mut self,
         elements: impl Iterator<Item = HashElement<'e>>,
     ) -> Result<Vec<Reply>, CommandError> {

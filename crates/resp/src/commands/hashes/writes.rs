@@ -1,5 +1,5 @@
-//! Changes the fields of a hash. A handler passes its change as a closure to one of three functions,
-//! which give the closure a [`HashEditor`] and then save the result:
+//! Changes the fields of a hash. A handler passes its change as a closure to one of three
+//! functions, which give the closure a [`HashEditor`] and then save the result:
 //!
 //! - [`edit_hash`] edits the hash in the form that it has.
 //! - [`edit_with_values`] first converts a document to a collection if a new value is large.
@@ -114,10 +114,9 @@ pub(crate) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]
     })
 }
 
-/// Modifies a hash. `added` contains the field names and values that the command may
-/// edit_with_values, which bound the growth of a document. All arguments of the command are a safe
-/// upper bound.
-pub(crate) fn edit_hash(
+/// Modifies a hash. `added` contains the field names and values that the command may store, which
+/// bound the growth of a document. All arguments of the command are a safe upper bound.
+pub(super) fn edit_hash(
     context: &mut CommandContext<'_>,
     name: &[u8],
     added: &[Bytes],
@@ -143,7 +142,7 @@ pub(crate) fn edit_hash(
 
 /// Like [`edit_hash`], for a command that is sure to store `added`. A value that makes the hash
 /// large goes directly into a page, without being encoded as JSON.
-pub(crate) fn edit_with_values(
+pub(super) fn edit_with_values(
     context: &mut CommandContext<'_>,
     name: &[u8],
     added: &[Bytes],
@@ -259,7 +258,7 @@ pub(super) enum HashEditor<'a> {
 impl HashEditor<'_> {
     /// Reads ahead for the next fields of a large hash. Call this before editing the item at
     /// `index`. The first string of each item is the name of a field.
-    pub(crate) fn prefetch<const N: usize>(
+    pub(super) fn prefetch<const N: usize>(
         &mut self,
         items: &[[Bytes; N]],
         index: usize,
@@ -272,7 +271,7 @@ impl HashEditor<'_> {
         Ok(())
     }
 
-    pub(crate) fn get(&mut self, field: &[u8]) -> Result<Option<Cow<'_, [u8]>>, CommandError> {
+    pub(super) fn get(&mut self, field: &[u8]) -> Result<Option<Cow<'_, [u8]>>, CommandError> {
         Ok(match self {
             Self::Document(hash) => hash.get(field).map(HashElement::bytes),
             Self::Collection(hash, view) => {
@@ -281,7 +280,7 @@ impl HashEditor<'_> {
         })
     }
 
-    pub(crate) fn expiry(&mut self, field: &[u8]) -> Result<FieldExpiry, CommandError> {
+    pub(super) fn expiry(&mut self, field: &[u8]) -> Result<FieldExpiry, CommandError> {
         match self {
             Self::Document(hash) => Ok(hash.expiry(field)),
             Self::Collection(hash, view) => Ok(hash.field_expiry(view, field)?),
@@ -289,7 +288,7 @@ impl HashEditor<'_> {
     }
 
     /// Sets a field and returns whether it is new.
-    pub(crate) fn set(
+    pub(super) fn set(
         &mut self,
         field: &[u8],
         value: &[u8],
@@ -312,7 +311,7 @@ impl HashEditor<'_> {
     }
 
     /// Changes the TTL of a field, if the field exists.
-    pub(crate) fn set_ttl(&mut self, field: &[u8], ttl: FieldTtl) -> Result<(), CommandError> {
+    pub(super) fn set_ttl(&mut self, field: &[u8], ttl: FieldTtl) -> Result<(), CommandError> {
         match (self, ttl) {
             (Self::Document(hash), FieldTtl::Until(_)) if hash.get(field).is_some() => {
                 Err(NOT_CONVERTED)
@@ -323,7 +322,7 @@ impl HashEditor<'_> {
     }
 
     /// Removes a field and returns whether it existed.
-    pub(crate) fn remove(&mut self, field: &[u8]) -> Result<bool, CommandError> {
+    pub(super) fn remove(&mut self, field: &[u8]) -> Result<bool, CommandError> {
         match self {
             Self::Document(hash) => Ok(hash.remove(field)),
             Self::Collection(hash, view) => Ok(hash.remove_field(view, field)?),

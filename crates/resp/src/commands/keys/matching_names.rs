@@ -28,7 +28,7 @@ pub(super) struct MatchingNames<'a> {
 }
 
 impl<'a> MatchingNames<'a> {
-    pub(crate) fn new<'c: 'a>(pattern: Glob<'a>, context: &CommandContext<'c>) -> Self {
+    pub(super) fn new<'c: 'a>(pattern: Glob<'a>, context: &CommandContext<'c>) -> Self {
         Self {
             pattern,
             database: context.client.database,
@@ -40,7 +40,7 @@ impl<'a> MatchingNames<'a> {
         }
     }
 
-    pub(crate) fn add(&mut self, key: &Key) -> Result<(), CommandError> {
+    pub(super) fn add(&mut self, key: &Key) -> Result<(), CommandError> {
         if self.waiting.is_empty() && !is_shortened(key.as_str()) {
             return self.add_name(self.database.name(key));
         }
@@ -87,7 +87,7 @@ impl<'a> MatchingNames<'a> {
     }
 
     /// Charges the names so far to the reply budget.
-    pub(crate) fn charge(&mut self, context: &mut CommandContext<'_>) -> Result<(), CommandError> {
+    pub(super) fn charge(&mut self, context: &mut CommandContext<'_>) -> Result<(), CommandError> {
         let bytes = self.name_bytes + self.names.len() * size_of::<Reply>();
         let uncharged = bytes - self.charged_bytes;
         self.charged_bytes = bytes;

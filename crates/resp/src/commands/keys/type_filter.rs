@@ -25,12 +25,12 @@ enum Candidate {
 }
 
 impl<'a> TypeFilter<'a> {
-    pub(crate) const fn new(wanted: &'a str) -> Self {
+    pub(super) const fn new(wanted: &'a str) -> Self {
         Self { wanted, candidates: Vec::new() }
     }
 
     /// `content` has a value only if this transaction has written it.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         key: &Key,
         content: &TransactionValue,

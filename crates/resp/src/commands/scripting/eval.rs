@@ -133,7 +133,7 @@ fn compile(
 }
 
 /// Like `compile`, for a script that clients will name by its digest.
-pub(crate) fn load(
+pub(super) fn load(
     context: &mut CommandContext<'_>,
     source: &[u8],
 ) -> Result<Arc<CompiledScript>, CommandError> {
@@ -143,7 +143,7 @@ pub(crate) fn load(
 }
 
 /// Looks for a script in this node's cache, and then in those of the other cluster nodes.
-pub(crate) fn find(
+pub(super) fn find(
     context: &mut CommandContext<'_>,
     sha: &[u8],
 ) -> Result<Arc<CompiledScript>, CommandError> {

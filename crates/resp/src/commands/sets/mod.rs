@@ -1,5 +1,5 @@
 //! The set commands. Members are [ranked](super::collections) and returned in the order in which
-//! they were added. An element's payload has the bytes of its member.
+//! they were added.
 
 pub(super) mod algebra;
 

@@ -46,7 +46,7 @@ enum BoundSide {
 }
 
 impl<'a> SortedRange<'a> {
-    pub(crate) fn parse(by: RangeBy, min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
+    pub(super) fn parse(by: RangeBy, min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
         Ok(match by {
             RangeBy::Rank => Self::Indexes(parse_integer(min)?, parse_integer(max)?),
             RangeBy::Score => Self::Between(
@@ -61,7 +61,7 @@ impl<'a> SortedRange<'a> {
     }
 
     /// Returns the ranks in the range. In reverse, indexes count from the highest score.
-    pub(crate) fn ranks(
+    pub(super) fn ranks(
         &self,
         context: &mut CommandContext<'_>,
         set: &Collection,

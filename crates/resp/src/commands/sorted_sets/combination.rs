@@ -34,20 +34,20 @@ pub(super) type Aggregate = fn(f64, f64) -> f64;
 pub(super) struct Operand {
     set: Collection,
     has_scores: bool,
-    pub(crate) weight: f64,
+    pub(super) weight: f64,
 }
 
 pub(super) struct Combination {
-    pub(crate) operator: SetOperator,
+    pub(super) operator: SetOperator,
     pub(super) operands: Vec<Operand>,
     pub(super) aggregate: Aggregate,
     /// The number of members at which counting stops.
-    pub(crate) limit: Option<NonZeroU64>,
+    pub(super) limit: Option<NonZeroU64>,
 }
 
 impl Combination {
     /// Returns the number of members in an intersection.
-    pub(crate) fn count(&mut self, context: &mut CommandContext<'_>) -> Result<u64, CommandError> {
+    pub(super) fn count(&mut self, context: &mut CommandContext<'_>) -> Result<u64, CommandError> {
         let limit = self.limit.map_or(u64::MAX, NonZeroU64::get);
         let mut count = 0;
         self.visit_members(context.view, context.deadline, |_, _| {
@@ -58,7 +58,7 @@ impl Combination {
     }
 
     /// Returns the members of the result with their scores.
-    pub(crate) fn scores(
+    pub(super) fn scores(
         &mut self,
         context: &mut CommandContext<'_>,
     ) -> Result<HashMap<Bytes, f64>, CommandError> {
@@ -140,7 +140,7 @@ impl Combination {
 }
 
 impl Operand {
-    pub(crate) fn open(
+    pub(super) fn open(
         context: &mut CommandContext<'_>,
         name: &[u8],
     ) -> Result<Self, CommandError> {
@@ -162,6 +162,6 @@ impl Operand {
 }
 
 /// As in Redis, a result that is not a number counts as 0.
-pub(crate) fn sum(a: f64, b: f64) -> f64 {
+pub(super) fn sum(a: f64, b: f64) -> f64 {
     if (a + b).is_nan() { 0.0 } else { a + b }
 }

@@ -31,14 +31,14 @@ pub(super) enum RangeCommand<'a> {
 /// The options of `ZRANGE`.
 pub(super) struct RangeOptions {
     by: RangeBy,
-    pub(crate) direction: Direction,
+    pub(super) direction: Direction,
     pub(super) with_scores: bool,
     offset: i64,
     limit: i64,
 }
 
 impl RangeOptions {
-    pub(crate) fn parse(
+    pub(super) fn parse(
         command: RangeCommand<'_>,
         mut arguments: &[Bytes],
     ) -> Result<Self, CommandError> {

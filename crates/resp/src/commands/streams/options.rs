@@ -50,14 +50,14 @@ pub(super) struct StreamOptions {
     pub(super) threshold: Option<TrimThreshold>,
     pub(super) is_approximate: bool,
     /// The maximum number of entries to remove, where 0 means no limit.
-    pub(crate) limit: Option<u64>,
-    pub(crate) must_exist: bool,
-    pub(crate) id: Option<NewId>,
+    pub(super) limit: Option<u64>,
+    pub(super) must_exist: bool,
+    pub(super) id: Option<NewId>,
 }
 
 impl StreamOptions {
     /// Parses the options, which end after the ID of `XADD`. Returns the other arguments.
-    pub(crate) fn parse(
+    pub(super) fn parse(
         mut arguments: &[Bytes],
         command: TrimmingCommand,
     ) -> Result<(Self, &[Bytes]), CommandError> {
@@ -149,7 +149,7 @@ pub(super) struct SetIdOptions {
 }
 
 impl SetIdOptions {
-    pub(crate) fn parse(last_id: u128, arguments: &[Bytes]) -> Result<Self, CommandError> {
+    pub(super) fn parse(last_id: u128, arguments: &[Bytes]) -> Result<Self, CommandError> {
         let mut options = Self::default();
 
         for pair in arguments.chunks(2) {

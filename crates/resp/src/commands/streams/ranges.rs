@@ -117,7 +117,7 @@ fn first_rank_to_read(
     }
 }
 
-pub(crate) fn entries(
+pub(super) fn entries(
     context: &mut CommandContext<'_>,
     stream: &Collection,
     range: Range<u64>,
@@ -126,7 +126,7 @@ pub(crate) fn entries(
     map_range(context, stream, range, direction, |entry| [entry_reply(&entry)])
 }
 
-pub(crate) fn entry_reply(entry: &Element) -> Reply {
+pub(super) fn entry_reply(entry: &Element) -> Reply {
     let fields = entry.fields().map(Reply::Bulk).collect();
     Reply::Array(vec![id_reply(entry.sort_key), Reply::Array(fields)])
 }

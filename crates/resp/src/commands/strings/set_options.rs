@@ -11,9 +11,9 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(super) struct SetOptions<'a> {
-    pub(crate) condition: Option<KeyCondition>,
+    pub(super) condition: Option<KeyCondition>,
     pub(super) returns_previous: bool,
-    pub(crate) expiry: ExpiryOption<'a>,
+    pub(super) expiry: ExpiryOption<'a>,
 }
 
 /// The state that a key must have for `SET` to write it.
@@ -36,7 +36,7 @@ pub(super) enum ExpiryOption<'a> {
 impl<'a> SetOptions<'a> {
     /// Parses the options. As in Redis, an option may be repeated, but conflicting options are an
     /// error.
-    pub(crate) fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
+    pub(super) fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut arguments = arguments.iter();
 

@@ -163,7 +163,7 @@ pub(crate) struct OpenHash {
 }
 
 impl OpenHash {
-    pub(crate) fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
+    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
         let mut reservation = None;
         let document =
             HashDocument::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
@@ -218,7 +218,7 @@ impl OpenHash {
     }
 
     /// Returns whether unwritten changes have made the hash large and given it many fields. Writing
-    /// it now makes it a paged hash, while one transaction can still do that.
+    /// it now converts it to a paged hash, while one transaction can still do that.
     fn is_conversion_due(&self, view: &TransactionView) -> bool {
         // The size of the changed JSON is unknown, so the hash's memory estimates its growth.
         let estimated_bytes = self.stored_bytes + self.document.memory_bytes();

@@ -26,7 +26,7 @@ pub(super) enum TtlChange {
 }
 
 impl TtlChange {
-    pub(crate) fn until(context: &CommandContext<'_>, deadline: FieldDeadline) -> Self {
+    pub(super) fn until(context: &CommandContext<'_>, deadline: FieldDeadline) -> Self {
         if deadline.has_passed(context.view.now()) {
             Self::Delete
         } else {
@@ -41,7 +41,7 @@ impl TtlChange {
 
 /// Checks that field TTLs are enabled, and returns the key's name and the parsed arguments after
 /// it. As in Redis, a key of the wrong type takes precedence over an error in those arguments.
-pub(crate) fn parse_call<'a, T>(
+pub(super) fn parse_call<'a, T>(
     context: &mut CommandContext<'_>,
     arguments: &'a [Bytes],
     parse_rest: impl FnOnce(&CommandContext<'_>, &'a [Bytes]) -> Result<T, CommandError>,

@@ -105,13 +105,13 @@ pub(crate) fn hpersist(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
 /// The arguments of `HEXPIRE` and its variants after the key. The condition may come before or
 /// after the list that starts with `FIELDS`.
 struct ExpireArguments<'a> {
-    pub(crate) deadline: FieldDeadline,
-    pub(crate) condition: ExpireCondition,
-    pub(crate) fields: &'a [Bytes],
+    deadline: FieldDeadline,
+    condition: ExpireCondition,
+    fields: &'a [Bytes],
 }
 
 impl<'a> ExpireArguments<'a> {
-    pub(crate) fn parse(
+    fn parse(
         context: &CommandContext<'_>,
         command: &str,
         unit: TimeUnit,

@@ -108,9 +108,9 @@ fn get_and_change(
 /// list that starts with `FIELDS`.
 struct AccessArguments<'a> {
     change: TtlChange,
-    pub(crate) condition: Option<SetCondition>,
+    condition: Option<SetCondition>,
     /// For `HSETEX`, each field is followed by its value.
-    pub(crate) fields: &'a [Bytes],
+    fields: &'a [Bytes],
 }
 
 /// The condition under which `HSETEX` sets its fields.
@@ -137,7 +137,7 @@ enum AccessOption {
 }
 
 impl<'a> AccessArguments<'a> {
-    pub(crate) fn parse(
+    fn parse(
         context: &CommandContext<'_>,
         access: FieldAccess,
         mut rest: &'a [Bytes],
