@@ -8,7 +8,7 @@ use kvstore_types::{
 };
 use proptest::prelude::*;
 
-use super::{elements::read_page, part_keys::reminder_keys_until, *};
+use super::{pagination::read_page, part_keys::reminder_keys_until, *};
 use crate::{
     Caller, Service, ServiceLimits, TransactionView, ViewError,
     limits::{RECLAIMED_FIELDS_MAX, REMINDER_HORIZON_MINUTES},

@@ -18,118 +18,61 @@
 //! later.
 
 mod append;
-mod append_elements;
-mod append_idempotency;
-mod append_request;
-mod client_heads;
 mod collection;
-mod collection_edits;
-mod collection_reads;
-mod collection_size;
-mod collector;
-mod copy;
-mod current_documents;
-mod dead_trees;
 mod documents;
 mod element;
-mod element_chunks;
-mod element_cursor;
-mod elements;
-mod elements_page;
-mod expired_fields;
-mod field_deadline;
-mod field_expiry;
-mod field_positions;
-mod field_prefetch;
-mod field_ttl;
-mod field_ttl_listing;
 #[cfg(test)]
 mod field_ttl_tests;
-mod fields;
-mod forwarded_appends;
-mod forwarded_merges;
-mod group_cursor;
-mod group_directories;
-mod group_import;
-mod group_records;
-mod group_size;
-mod group_tables;
+mod field_ttls;
+mod garbage_collector;
 mod groups;
-mod hash_json;
-mod hash_merge;
 mod head;
-mod idle_rounds;
 mod inline;
-mod json_skipping;
-mod latest_documents;
-mod leaf_cell;
-mod listed_documents;
-mod member_filter;
-mod member_ranks;
-mod members;
-mod merged_batch;
 mod page;
 mod page_cache;
-mod page_contents;
-mod page_reader;
 mod paged;
-mod paged_moves;
-mod paged_ranges;
-mod paged_splice;
+mod pagination;
 mod part_keys;
-mod patch_hash;
 mod patches;
-mod pending_entries;
-mod positions;
-mod prefetch;
 #[cfg(test)]
 mod probation_tests;
-mod reclaim;
-mod reclaim_pace;
-mod reclaim_round;
-mod reminder_state;
-mod reminders;
-mod requests;
-mod save;
-mod save_field_ttls;
-mod scan;
-mod scan_cursor;
-mod scan_index;
+mod reclamation;
 mod settings;
-mod sorted_table;
-mod staging;
-mod stream_ids;
+mod size;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod tree_deletion;
-mod watched;
 
 pub use self::{
-    append_request::{AppendElements, AppendExtras, AppendOutcome},
-    collection::Collection,
-    element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
-    elements_page::{ElementsOutcome, ElementsPage, ElementsQuery},
-    field_deadline::FieldDeadline,
-    field_ttl::{FieldExpiry, FieldTtl},
-    group_size::GroupsSize,
-    group_tables::StreamGroups,
-    groups::{Consumer, ConsumerGroup},
+    append::{
+        request::{AppendElements, AppendExtras, AppendOutcome},
+        staging::AppendStage,
+    },
+    collection::{Collection, member_filter::MemberFilter},
+    element::{
+        Element, deadline::FieldDeadline, format_double, format_stream_id, parse_score,
+        parse_stream_id, score_key,
+    },
+    field_ttls::{FieldExpiry, FieldTtl},
+    groups::{
+        Consumer, ConsumerGroup, pending_entries::PendingEntry, size::GroupsSize,
+        storage::StreamGroups,
+    },
     head::{StreamCounters, has_field_ttls},
-    member_filter::MemberFilter,
-    pending_entries::PendingEntry,
-    prefetch::MemberUse,
-    reclaim_round::reclaimed_fields,
+    paged::prefetch::MemberUse,
+    pagination::request::{ElementsOutcome, ElementsPage, ElementsQuery},
+    reclamation::round::reclaimed_fields,
     settings::CollectionSettings,
-    staging::AppendStage,
 };
 pub(crate) use self::{
-    client_heads::check_inline_head,
-    collection_size::CollectionSize,
-    documents::is_hash_head,
-    head::is_paged_head,
-    idle_rounds::{IdleRounds, RoundSummary},
-    listed_documents::FieldTtlListing,
+    documents::{
+        change_feed::{AssembledPage, WatchedDocuments},
+        is_hash_head,
+        listing::FieldTtlListing,
+    },
+    garbage_collector::idle_rounds::{IdleRounds, RoundSummary},
+    head::{client_heads::check_inline_head, is_paged_head},
     page_cache::{
         PageCache,
         committed_pages::{CheckedPages, CommittedPages},
@@ -139,5 +82,5 @@ pub(crate) use self::{
         AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,
         is_staged_head, name_record_key, name_record_keys,
     },
-    watched::{AssembledPage, WatchedDocuments},
+    size::CollectionSize,
 };

@@ -8,10 +8,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
-    DEFAULT_SEQUENCE, Element, format_double, format_stream_id, parse_score, parse_stream_id,
-    score_key, unpack, write_json_string,
+    DEFAULT_SEQUENCE, Element, deadline::FieldDeadline, format_double, format_stream_id,
+    parse_score, parse_stream_id, score_key, unpack, write_json_string,
 };
-use crate::collections::field_deadline::FieldDeadline;
 
 /// The sort key of an element that gets its real one when it is added to a collection.
 const UNASSIGNED: u128 = 0;

@@ -7,9 +7,11 @@
 //! | Sorted set | the score | the member | `["a","1.5"]` |
 //! | Stream | the ID | packed fields and values | `["1-0","field","value"]` |
 //! | Hash | an insertion counter | the packed field and value | `["field","value"]` |
-//! | Hash, with a TTL | the [deadline](super::field_deadline) | the same | `["field","value","1800000000000"]` |
+//! | Hash, with a TTL | the [deadline](crate::collections::element::deadline) | the same | `["field","value","1800000000000"]` |
 
+pub(super) mod deadline;
 mod json;
+pub(super) mod json_chunks;
 mod json_string;
 mod score;
 mod stream_id;
@@ -20,13 +22,12 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use self::{json_string::json_size, score::score_of_key};
+use self::{deadline::FieldDeadline, json_string::json_size, score::score_of_key};
 pub(super) use self::{json_string::write_json_string, stream_id::DEFAULT_SEQUENCE};
 pub use self::{
     score::{format_double, parse_score, score_key},
     stream_id::{format_stream_id, parse_stream_id},
 };
-use super::field_deadline::FieldDeadline;
 
 /// An element of a collection.
 #[derive(Debug, Clone, PartialEq, Eq)]

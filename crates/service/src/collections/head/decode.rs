@@ -10,14 +10,12 @@ use kvstore_types::CollectionKind;
 
 use super::{
     CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START, StreamCounters,
+    client_heads::parse_inline, reminder_state::ReminderState,
 };
 use crate::collections::{
-    client_heads::parse_inline,
-    element::{DEFAULT_SEQUENCE, parse_stream_id},
-    field_deadline::FieldDeadline,
+    element::{DEFAULT_SEQUENCE, deadline::FieldDeadline, parse_stream_id},
     inline::InlineElements,
     part_keys::TreeId,
-    reminder_state::ReminderState,
 };
 
 impl CollectionHead {

@@ -6,8 +6,11 @@ use std::io::Write as _;
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
-use super::{CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START};
-use crate::collections::{element::format_stream_id, reminder_state::ReminderState};
+use super::{
+    CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START,
+    reminder_state::ReminderState,
+};
+use crate::collections::element::format_stream_id;
 
 impl CollectionHead {
     pub(in crate::collections) fn encode(&self, kind: CollectionKind) -> Bytes {

@@ -26,13 +26,16 @@
 //! field TTLs          "reminder":<time>
 //! ```
 
+pub(super) mod client_heads;
 mod decode;
 mod encode;
+pub(super) mod reminder_state;
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, MediaType};
 
-use super::{inline::InlineElements, part_keys::TreeId, reminder_state::ReminderState};
+use self::reminder_state::ReminderState;
+use super::{inline::InlineElements, part_keys::TreeId};
 
 pub(super) const PAGED_START: &str = "{\"tree\":\"";
 const REMINDER_START: &str = ",\"reminder\":";

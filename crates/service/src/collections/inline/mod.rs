@@ -9,6 +9,7 @@
 //! A decoded `Element` has a *sort key*, the number by which its collection orders it, such as the
 //! score in a sorted set or the ID in a stream. A list has no sort keys.
 
+pub(super) mod json_skipping;
 mod search;
 
 use std::ops::Range;
@@ -16,11 +17,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
-use super::{
-    element::{Element, parse_score, score_key},
-    field_deadline::FieldDeadline,
-    json_skipping::{find_quote_or_escape, skip_element, skip_string},
-};
+use self::json_skipping::{find_quote_or_escape, skip_element, skip_string};
+use super::element::{Element, deadline::FieldDeadline, parse_score, score_key};
 
 const NO_SORT_KEY: u128 = 0;
 

@@ -3,13 +3,13 @@
 //!
 //! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
-//! - `eTIMEHASH` for the [reminder](super::reminders) of a hash with field TTLs,
+//! - `eTIMEHASH` for the [reminder](crate::collections::field_ttls::reminders) of a hash with field TTLs,
 //! - `f` and `fd` for the [function libraries](crate::redis::function_libraries) and their digest,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
 //! - `iHASH` for the idempotency record of an append,
-//! - `sHASH` for the head of a [staged](super::staging) collection,
+//! - `sHASH` for the head of a [staged](crate::collections::append::staging) collection,
 //! - `nHASH` for the [original name](crate::redis::long_names) of a shortened key.
 //!
 //! `ID` and `HASH` have 32 hexadecimal digits, `TIME` has 12, and `N` has as many as it needs. The

@@ -1,0 +1,56 @@
+//! The request and the outcome of an append, which adds elements to a collection over HTTP.
+
+use kvstore_types::{CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, RequestHash};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::staging::AppendStage;
+use crate::{LongName, collections::element::Element};
+
+/// A request to add elements to a collection, which is created if it does not exist.
+#[derive(Debug, Clone)]
+pub struct AppendElements {
+    pub key: Key,
+    pub kind: CollectionKind,
+    /// A JSON array.
+    pub elements: Box<RawValue>,
+    /// Whether each element goes to the front of a list.
+    pub at_front: bool,
+    /// Whether the key is deleted first.
+    pub replace: bool,
+    /// An ID to which a stream's last ID is raised afterward.
+    pub last_id: Option<String>,
+    /// The consumer groups to add to a stream afterward.
+    pub groups: Vec<GroupRecord>,
+    pub expiry: Expiry,
+    /// The idempotency key that identifies retries, and the hash of the request.
+    pub idempotency: Option<(IdempotencyKey, RequestHash)>,
+    pub extras: AppendExtras,
+}
+
+/// The parts of an append that only imports and `kvstore undo` use. A follower runs an append with
+/// any of them itself, so the messages between nodes do not carry them.
+#[derive(Debug, Clone, Default)]
+pub struct AppendExtras {
+    pub name: Option<LongName>,
+    /// An element that was not sent as JSON. It follows the others.
+    pub attached: Option<Element>,
+    pub stage: Option<AppendStage>,
+}
+
+/// The outcome of an append.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppendOutcome {
+    Appended {
+        /// The number of elements after the append.
+        length: u64,
+        /// Whether this is a replay of an earlier request's result.
+        replayed: bool,
+    },
+    /// The key holds something else.
+    WrongType,
+    /// The key exists, so the staged collection was discarded.
+    KeyExists,
+    /// Nothing was changed, for this reason.
+    Invalid(String),
+}

@@ -1,0 +1,134 @@
+//! Shows the hashes in a listing as JSON objects (*documents*). The store lists a large hash, or
+//! one with field TTLs, only as its *head*, which is the value under its key. To *assemble* a hash
+//! is to build its document.
+//!
+//! Assembling can make a page too large or too slow, so the page may end early. A hash that cannot
+//! be assembled is listed as its head, so that it does not block the listing.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kvstore_storage::RejectionReason;
+use kvstore_types::{Consistency, Entry, Key, Projection, limits::PAGE_BYTES_MAX};
+
+use super::{cannot_be_assembled, is_hash_head};
+use crate::{Service, ServiceError, limits::DOCUMENT_PAGE_MS_MAX};
+
+/// The form in which a listing returns a hash that has field TTLs.
+#[derive(Clone, Copy)]
+pub(crate) enum FieldTtlListing {
+    Object,
+    /// The entry has the hash's head as its value, whatever the projection.
+    Head,
+}
+
+/// The result of assembling one hash of a listing.
+enum ListedHash {
+    /// The entry to list. It is the head if the hash cannot be assembled.
+    Entry(Entry),
+    /// The hash has been deleted since it was listed.
+    Deleted,
+    /// The page ends before the hash, so that the next page can try again.
+    Postponed,
+}
+
+impl Service {
+    /// Replaces the heads of paged hashes in a listing. If that makes the page too large or too
+    /// slow, this shortens it and returns the last key that it still covers.
+    pub(crate) async fn assemble_documents(
+        &self,
+        entries: &mut Vec<Entry>,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Key>, ServiceError> {
+        self.assemble_hashes(entries, projection, consistency, FieldTtlListing::Object).await
+    }
+
+    /// Like `assemble_documents`, with a choice of the form of the hashes that have field TTLs.
+    pub(crate) async fn assemble_hashes(
+        &self,
+        entries: &mut Vec<Entry>,
+        projection: Projection,
+        consistency: Consistency,
+        form: FieldTtlListing,
+    ) -> Result<Option<Key>, ServiceError> {
+        if !entries.iter().any(is_hash_head) {
+            return Ok(None);
+        }
+
+        let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
+        let mut bytes = 0;
+        let mut last_key = None;
+
+        for entry in std::mem::take(entries) {
+            // A page always covers its first key, so that a listing makes progress.
+            let may_end_page = last_key.is_some();
+            if may_end_page && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
+                return Ok(last_key);
+            }
+
+            let key = entry.key.clone();
+            let listed = if is_hash_head(&entry) {
+                Box::pin(self.assemble_listed(entry, projection, consistency, form, may_end_page))
+                    .await?
+            } else {
+                ListedHash::Entry(entry)
+            };
+
+            match listed {
+                ListedHash::Entry(entry) => {
+                    bytes += entry.value.as_ref().map_or(0, Bytes::len);
+                    entries.push(entry);
+                }
+                ListedHash::Deleted => {}
+                ListedHash::Postponed => return Ok(last_key),
+            }
+            last_key = Some(key);
+        }
+        Ok(None)
+    }
+
+    /// Assembles one hash of a listing, and decides how the listing continues if that fails.
+    async fn assemble_listed(
+        &self,
+        head: Entry,
+        projection: Projection,
+        consistency: Consistency,
+        form: FieldTtlListing,
+        may_end_page: bool,
+    ) -> Result<ListedHash, ServiceError> {
+        let read = match form {
+            FieldTtlListing::Object => {
+                self.document_of(head.clone(), projection, consistency).await
+            }
+            FieldTtlListing::Head => {
+                self.document_unless_field_ttls(head.clone(), projection, consistency).await
+            }
+        };
+        let error = match read {
+            Ok(Some(document)) => return Ok(ListedHash::Entry(document)),
+            Ok(None) => return Ok(ListedHash::Deleted),
+            Err(error) => error,
+        };
+
+        if cannot_be_assembled(&error) {
+            return Ok(ListedHash::Entry(head));
+        }
+        if may_end_page && error.is_retryable() {
+            return Ok(ListedHash::Postponed);
+        }
+        if self.may_never_fit(&head, &error) {
+            return Ok(ListedHash::Entry(head));
+        }
+        Err(error)
+    }
+
+    /// Returns whether a hash has failed for lack of memory that even an idle server may not have.
+    /// Assembling a hash takes the object and two copies of its largest field, which is up to three
+    /// times the object's size. An object above a quarter of the budget may therefore leave too
+    /// little memory for the rest of the page.
+    fn may_never_fit(&self, head: &Entry, error: &ServiceError) -> bool {
+        error.reason() == Some(RejectionReason::MemoryFull)
+            && self.document_size(head).is_some_and(|size| size > self.budget().limit() / 4)
+    }
+}

@@ -1,0 +1,222 @@
+//! Determines which fields of a hash have expired. An expired field stays in the hash until it is
+//! reclaimed (`expired_fields.rs`), and commands treat it as missing.
+//!
+//! A hash's fields are ordered by their *sort key*, and a *rank* is a position in that order. A
+//! field's *deadline* is the time at which its TTL ends. The expired fields are one range of ranks:
+//!
+//! ```text
+//! fields without a TTL | expired fields | fields that expire later
+//! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
+//! ```
+//!
+//! An expired field is *retained* if its deadline has passed only in a jump of the clock that may be
+//! wrong ([`ConfirmedTime`]). It is hidden like the others, but only a client may delete it.
+//!
+//! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
+//! a read had reported the field as expired in between, the field would seem to come back. An
+//! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
+
+use std::ops::Range;
+
+use kvstore_storage::ConfirmedTime;
+use kvstore_types::Timestamp;
+
+use super::FieldExpiry;
+use crate::{
+    TransactionView, ViewError,
+    collections::{
+        collection::Collection,
+        element::{
+            Element,
+            deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
+        },
+    },
+};
+
+impl Collection {
+    /// Returns whether this is a hash that has field TTLs, or has recently had any.
+    #[must_use]
+    pub const fn uses_field_ttls(&self) -> bool {
+        self.head.uses_field_ttls()
+    }
+
+    /// Returns the number of fields that have not expired.
+    pub fn field_count(&self, view: &mut TransactionView) -> Result<u64, ViewError> {
+        let expired = self.expired_ranks(view)?;
+        Ok(self.len() - (expired.end - expired.start))
+    }
+
+    /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
+    pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
+        let expired = self.ranks_until(view, view.now())?;
+        if !expired.is_empty() {
+            let last_expired = self.cell_at(view, expired.end - 1)?;
+            self.confirm_expiry(view, last_expired.sort_key())?;
+        }
+        Ok(expired)
+    }
+
+    /// Returns the ranks of the expired fields that may be deleted, before and after the retained
+    /// ones. The deletion makes earlier writes conflict, so `confirm_expiry` is not needed.
+    pub(in crate::collections) fn deletable_ranks(
+        &self,
+        view: &mut TransactionView,
+        confirmed: ConfirmedTime,
+    ) -> Result<[Range<u64>; 2], ViewError> {
+        let expired = self.ranks_until(view, confirmed.none_passed_after())?;
+        let Some(skipped) = confirmed.skipped() else { return Ok([expired, 0..0]) };
+
+        let mut rank_after = |time| -> Result<u64, ViewError> {
+            let rank = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+            Ok(rank.clamp(expired.start, expired.end))
+        };
+        let retained = rank_after(skipped.after)?..rank_after(skipped.until)?;
+        Ok([expired.start..retained.start, retained.end..expired.end])
+    }
+
+    /// Returns whether this hash counts as missing, because all of its fields have expired.
+    #[inline]
+    pub(in crate::collections) fn has_only_expired_fields(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        Ok(self.uses_field_ttls() && self.ranks_until(view, view.now())? == (0..self.len()))
+    }
+
+    /// Returns whether this hash may be deleted, because all of its fields have expired for good.
+    #[inline]
+    pub(in crate::collections) fn has_only_deletable_fields(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        if !self.has_only_expired_fields(view)? {
+            return Ok(false);
+        }
+
+        let deletable = self.deletable_ranks(view, view.confirmed_time())?;
+        Ok(rank_count(&deletable) == self.len())
+    }
+
+    /// Returns when the next of the existing fields expires.
+    pub fn next_field_expiry(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Option<Timestamp>, ViewError> {
+        if !self.uses_field_ttls() {
+            return Ok(None);
+        }
+        Ok(self.first_deadline_after(view, view.now())?.map(FieldDeadline::as_timestamp))
+    }
+
+    /// Returns the ranks of the fields whose deadlines are not after `time`.
+    fn ranks_until(
+        &self,
+        view: &mut TransactionView,
+        time: Timestamp,
+    ) -> Result<Range<u64>, ViewError> {
+        if !self.head.reminder.may_have_expired_fields(time) {
+            return Ok(0..0);
+        }
+
+        let start = self.rank_of(view, FIRST_EXPIRING_KEY)?;
+        let end = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+        if start > end || end > self.len() {
+            return Err(view.inconsistent_parts(&self.key));
+        }
+        Ok(start..end)
+    }
+
+    pub fn field_expiry(
+        &self,
+        view: &mut TransactionView,
+        field: &[u8],
+    ) -> Result<FieldExpiry, ViewError> {
+        let sort_key = self.sort_key_of(view, field)?;
+        self.expiry_of(view, sort_key)
+    }
+
+    /// Returns whether an element of this hash has expired, so that a reply must omit it.
+    pub fn hides(&self, view: &mut TransactionView, element: &Element) -> Result<bool, ViewError> {
+        Ok(!self.expiry_of(view, Some(element.sort_key))?.exists())
+    }
+
+    /// Returns the expiry of a field for a reply. `sort_key` is the result of [`Self::sort_key_of`].
+    #[inline]
+    pub(in crate::collections) fn expiry_of(
+        &self,
+        view: &mut TransactionView,
+        sort_key: Option<u128>,
+    ) -> Result<FieldExpiry, ViewError> {
+        let expiry = FieldExpiry::of_sort_key(sort_key, view.now());
+        if expiry == FieldExpiry::NoField
+            && let Some(expired_key) = sort_key
+        {
+            self.confirm_expiry(view, expired_key)?;
+        }
+        Ok(expiry)
+    }
+
+    /// Makes sure that no write that has seen this field before its expiry can still commit. Unless
+    /// the head was written after the deadline, the commit rewrites the head unchanged, so that
+    /// such a write conflicts. A read without locks is repeated as a transaction for that purpose.
+    fn confirm_expiry(&self, view: &mut TransactionView, sort_key: u128) -> Result<(), ViewError> {
+        let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
+        let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };
+
+        // A write that can still commit has read this head, so its clock is at least the head's
+        // `updated_at`. If the deadline had passed by then, that write sees the field as expired.
+        // A timestamp that is ahead of the view is from a wrong clock, and proves nothing.
+        let written_at = head.header.updated_at;
+        if deadline.has_passed(written_at) && written_at <= view.now() {
+            return Ok(());
+        }
+
+        // A jump that may be wrong must not cause a write, after which the key would count as written
+        // under the new clock and lose its own protection. The field may come back in any case.
+        let skipped = view.confirmed_time().skipped();
+        if skipped.is_some_and(|skipped| deadline.has_passed(skipped.until)) {
+            return Ok(());
+        }
+        view.fence_earlier_writes(&self.key)
+    }
+
+    /// Returns whether any stored field has a deadline, even if it has passed.
+    pub(in crate::collections) fn has_deadlines(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        Ok(self.uses_field_ttls() && self.earliest_deadline(view)?.is_some())
+    }
+
+    /// Returns the earliest deadline of any stored field, even if it has passed.
+    pub(in crate::collections) fn earliest_deadline(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        self.first_deadline_from(view, FIRST_EXPIRING_KEY)
+    }
+
+    pub(in crate::collections) fn first_deadline_after(
+        &self,
+        view: &mut TransactionView,
+        time: Timestamp,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        self.first_deadline_from(view, FieldDeadline::at(time).end_sort_key())
+    }
+
+    fn first_deadline_from(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        let rank = self.rank_of(view, sort_key)?;
+        if rank >= self.len() {
+            return Ok(None);
+        }
+        Ok(FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key()))
+    }
+}
+
+pub(in crate::collections) fn rank_count(ranges: &[Range<u64>]) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).sum()
+}

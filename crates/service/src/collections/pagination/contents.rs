@@ -1,0 +1,58 @@
+//! Collects the elements of one page as a JSON array, for an HTTP response.
+
+use kvstore_types::CollectionKind;
+
+use super::request::ElementsQuery;
+use crate::{
+    collections::{collection::Collection, element::Element},
+    limits::ELEMENTS_PAGE_BYTES_MAX,
+};
+
+pub(in crate::collections) struct PageContents {
+    /// A JSON array without its closing bracket.
+    pub(in crate::collections) json: Vec<u8>,
+    /// The last element, if it is too large to be converted at once.
+    pub(in crate::collections) large_element: Option<Box<Element>>,
+    pub(in crate::collections) element_count: u64,
+    pub(in crate::collections) last_sort_key: u128,
+    kind: CollectionKind,
+    /// Whether the deadlines of a hash's fields are left out.
+    omits_deadlines: bool,
+}
+
+impl PageContents {
+    pub(in crate::collections) fn new(collection: &Collection, query: &ElementsQuery) -> Self {
+        Self {
+            json: vec![b'['],
+            large_element: None,
+            element_count: 0,
+            last_sort_key: 0,
+            kind: collection.kind,
+            omits_deadlines: collection.uses_field_ttls() && !query.with_field_ttls,
+        }
+    }
+
+    pub(in crate::collections) const fn has_room(&self) -> bool {
+        self.large_element.is_none() && self.json.len() < ELEMENTS_PAGE_BYTES_MAX
+    }
+
+    pub(in crate::collections) fn push(&mut self, mut element: Element) {
+        let has_elements = self.json.len() > "[".len();
+        if has_elements {
+            self.json.push(b',');
+        }
+        self.element_count += 1;
+        self.last_sort_key = element.sort_key;
+
+        // A field's deadline is part of its sort key, so clearing the sort key hides the deadline.
+        if self.omits_deadlines {
+            element.sort_key = 0;
+        }
+
+        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
+            self.large_element = Some(Box::new(element));
+        } else {
+            element.write_json(self.kind, &mut self.json);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Writes batches with merge patches for paged hashes, which the stores cannot apply. A *paged*
+//! hash keeps its fields in hidden entries, and the value under its key is only a *head*.
+//!
+//! 1. The store receives the original batch, and rejects the patch with `NotJson`.
+//! 2. `merge_into_hashes` computes the patch, and writes the result if the hash is unchanged.
+//! 3. If an entry has changed in between, the steps are repeated until the `lock_wait` time limit
+//!    has passed.
+
+pub(super) mod forwarded_merges;
+pub(super) mod merge_attempt;
+pub(super) mod merged_batch;
+pub(super) mod patch_hash;
+
+use std::{sync::Arc, time::Instant};
+
+use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_types::{
+    Applied, CollectionKind, Consistency, Entry, PatchError, Projection, Value, WriteBatch,
+};
+
+use self::merge_attempt::{LockScope, MergeAttempt};
+use super::documents::is_hash_head;
+use crate::{Service, ServiceError, Session, service::BatchWriteOutcome};
+
+impl Session<'_> {
+    /// Writes a batch that may contain patches.
+    pub(crate) async fn write_with_patches(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        let class = self.caller.space_class(batch);
+        let mut outcome = self.write(batch, class).await?;
+        if needs_merge(&outcome) {
+            outcome = Box::pin(self.finish_merges(batch, class, outcome)).await?;
+        }
+
+        if let BatchWriteOutcome::Applied(applied) = &mut outcome
+            && has_hash_head(applied)
+        {
+            Box::pin(self.assemble_patched(batch, applied)).await;
+        }
+        Ok(outcome)
+    }
+}
+
+impl Service {
+    /// Writes a batch again if its `outcome` shows that it may merge into paged hashes.
+    pub(super) async fn finish_merges(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+        mut outcome: BatchWriteOutcome,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        // The time limit starts when the first attempt has failed.
+        let mut retry_deadline = None;
+        let mut lock_scope = LockScope::ThisNode;
+
+        while needs_merge(&outcome)
+            && let BatchWriteOutcome::PatchConflict(conflicts) = outcome
+        {
+            match self.merge_into_hashes(batch, class, conflicts, lock_scope).await? {
+                MergeAttempt::Finished(outcome) => return Ok(outcome),
+                MergeAttempt::Repeat => {}
+            }
+
+            let now = Instant::now();
+            let deadline = *retry_deadline.get_or_insert(now + self.limits().time.lock_wait);
+            if now > deadline {
+                return Err(RejectionReason::Contention.into());
+            }
+
+            // Local locks do not stop the clients of other nodes from changing the hash. On a
+            // follower, the next attempt therefore takes the leader's locks too. A follower merges
+            // by itself only if its leader has declined the merge, as older versions do.
+            lock_scope = LockScope::ThisNodeAndLeader;
+            outcome = self.write(batch, class).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Replaces the heads of paged hashes in a write's results with their JSON objects. A patch
+    /// returns such a head if it changes only the expiry. The write has been applied, so a hash
+    /// that cannot be assembled keeps its head.
+    async fn assemble_patched(&self, batch: &WriteBatch, applied: &mut Applied) {
+        for (index, value) in &mut applied.values {
+            let Some(item) = batch.items().get(*index) else { continue };
+            let stored = applied.items.get_mut(*index).and_then(|item| item.header.as_mut());
+            let Some(header) = stored else { continue };
+
+            let head = Entry::new(item.key.clone(), *header, value.clone());
+            if is_hash_head(&head)
+                && let Ok(Some(entry)) = self
+                    .document_if_unchanged(head, Projection::Full, Consistency::Linearizable)
+                    .await
+                && let Ok(document) = Value::new(entry.value.unwrap_or_default(), entry.media_type)
+            {
+                *header = entry.header;
+                *value = document;
+            }
+        }
+    }
+}
+
+/// Returns whether a batch may have failed only because it patches paged hashes. A store rejects
+/// such a patch with `NotJson`, because the head of a hash has another media type.
+fn needs_merge(outcome: &BatchWriteOutcome) -> bool {
+    let BatchWriteOutcome::PatchConflict(conflicts) = outcome else { return false };
+    conflicts.iter().all(|item| item.reason == PatchError::NotJson)
+}
+
+fn has_hash_head(applied: &Applied) -> bool {
+    let mut kinds =
+        applied.values.iter().map(|(_, value)| CollectionKind::of(value.media_type.as_ref()));
+    kinds.any(|kind| kind == Some(CollectionKind::Hash))
+}
