@@ -8,7 +8,7 @@ use kvstore_types::{
 };
 use proptest::prelude::*;
 
-use super::{pagination::read_page, part_keys::reminder_keys_until, *};
+use super::{pagination::read_elements_page, part_keys::reminder_keys_until, *};
 use crate::{
     Caller, Service, ServiceLimits, TransactionView, ViewError,
     limits::{RECLAIMED_FIELDS_MAX, REMINDER_HORIZON_MINUTES},
@@ -412,7 +412,7 @@ fn pages_of_elements_miss_no_field_whose_ttl_changes_between_them() {
     let mut seen = Vec::new();
     for round in 1.. {
         let request = query.clone();
-        let outcome = fixture.transact(move |view| read_page(view, &key(), &request));
+        let outcome = fixture.transact(move |view| read_elements_page(view, &key(), &request));
         let ElementsOutcome::Page(page) = outcome else { panic!("{outcome:?}") };
         let json = Vec::from_iter(page.json_chunks()).concat();
         let pairs: Vec<[String; 2]> = serde_json::from_slice(&json).unwrap();

@@ -3,8 +3,10 @@
 //!
 //! The entry under a collection's key is its *head*. It holds the expiry, and its media type names
 //! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
-//! is *paged*: its head names a counted B+tree whose *parts* are entries under a reserved prefix.
-//! A paged collection stays paged until it is empty.
+//! is *paged*, which means that its head names a counted B+tree. The pages of that tree are *parts*,
+//! which are hidden entries under a reserved prefix. A paged collection stays paged until it is
+//! empty. Elements are ordered by their [sort key](element), and the *rank* of an element is the
+//! number of elements that precede it.
 //!
 //! Commands use ordinary reads and commit one batch, so no store needs to know about collections.
 //! Storing one entry per element would write less data. However, each pop from a queue would then
@@ -16,6 +18,19 @@
 //!
 //! Deleting or overwriting a head takes constant time. The garbage collector removes the parts
 //! later.
+//!
+//! A command works on a [`Collection`]. No layer in this table uses a layer above it:
+//!
+//! | Layer | Modules |
+//! |---|---|
+//! | HTTP requests | [`append`], [`pagination`], [`patches`], [`documents`] |
+//! | Background tasks | [`garbage_collector`] for deleted trees, [`reclamation`] for expired fields |
+//! | An open collection | [`collection`] |
+//! | Its state | [`field_ttls`], [`groups`], [`ranked_elements`] |
+//! | Storage | [`paged`], [`page_cache`], [`head`], [`inline`], [`tree`], [`page`] |
+//! | Elements and keys | [`element`], [`part_keys`] |
+//!
+//! To follow a hash's field from `HEXPIRE` to its deletion, start in [`field_ttls`].
 
 mod append;
 mod collection;
@@ -28,6 +43,7 @@ mod garbage_collector;
 mod groups;
 mod head;
 mod inline;
+mod owner_records;
 mod page;
 mod page_cache;
 mod paged;
@@ -36,6 +52,7 @@ mod part_keys;
 mod patches;
 #[cfg(test)]
 mod probation_tests;
+mod ranked_elements;
 mod reclamation;
 mod settings;
 mod size;
@@ -56,8 +73,7 @@ pub use self::{
     },
     field_ttls::{FieldExpiry, FieldTtl},
     groups::{
-        Consumer, ConsumerGroup, pending_entries::PendingEntry, size::GroupsSize,
-        storage::StreamGroups,
+        Consumer, ConsumerGroup, StreamGroups, pending_entries::PendingEntry, size::GroupsSize,
     },
     head::{StreamCounters, has_field_ttls},
     paged::prefetch::MemberUse,

@@ -87,7 +87,7 @@ async fn retained_fields_are_deleted_when_their_time_is_confirmed() {
     create(&service, "soon", 30).await;
     create(&service, "skipped", 600).await;
     let task_service = service.clone();
-    tokio::spawn(async move { task_service.run_field_expiry().await });
+    tokio::spawn(async move { task_service.run_field_reclamation().await });
 
     clock.system_error.store(DAY_MICROS, Ordering::SeqCst);
     eventually("the store clock follows the jump", async || {

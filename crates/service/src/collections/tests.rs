@@ -210,7 +210,8 @@ fn paged_head_decodes_only_if_it_is_complete() {
     ] {
         let json = format!(r#"{{"tree":"{id}","length":10,"bytes":{},{end}}}"#, u64::MAX);
         let decode = |json: &str| head::CollectionHead::decode(kind, &json.to_owned().into());
-        assert_eq!(decode(&json).unwrap().encode(kind), json);
+        let collection = Collection::with_head(key("a"), kind, decode(&json).unwrap(), None);
+        assert_eq!(collection.encode_head(), json);
         for at in 0..json.len() {
             assert!(decode(&json[..at]).is_err());
             for wrong in ["\0", "/", "`", "z"] {
@@ -250,9 +251,11 @@ async fn paged_head_with_impossible_numbers_fails_an_edit() {
     ];
     for damage in damages {
         let edit = move |view: &mut TransactionView| {
-            let mut set = Collection::open(view, key("a"), CollectionKind::Set)?;
-            let head::HeadBody::Paged(paged) = &mut set.head.body else { panic!("it is inline") };
-            damage(paged, &mut set.head.last_key);
+            let (key, mut head) =
+                Collection::open(view, key("a"), CollectionKind::Set)?.into_head();
+            let head::HeadBody::Paged(paged) = &mut head.body else { panic!("it is inline") };
+            damage(paged, &mut head.last_key);
+            let mut set = Collection::with_head(key, CollectionKind::Set, head, None);
             set.remove(view, 0..1)?;
             set.add_member(view, vec![0; 100].into())
         };
@@ -267,7 +270,7 @@ async fn malformed_index_entry_fails_a_scan() {
     transact(&service, |view| fill(view, "a")).await.unwrap();
     let scan = |view: &mut TransactionView| {
         let set = Collection::open(view, key("a"), CollectionKind::Set)?;
-        let index_key = set.head.paged().unwrap().tree.index_key(0);
+        let index_key = set.elements().paged_head().unwrap().tree.index_key(0);
         view.write_part(&key(&format!("{}x", index_key.as_str())), Some("12345678".into()), None)?;
         set.scan(view, 0, 10)
     };

@@ -13,15 +13,13 @@ use crate::{
 };
 
 #[derive(Clone, Copy)]
-pub(in crate::collections) enum ListEnd {
+pub(super) enum ListEnd {
     Front,
     Back,
 }
 
 /// Splits the array, without collecting more elements than the limit allows.
-pub(in crate::collections) fn split_elements(
-    array: &RawValue,
-) -> Result<Vec<&RawValue>, ViewError> {
+pub(super) fn split_elements(array: &RawValue) -> Result<Vec<&RawValue>, ViewError> {
     let mut rest = array.get().trim().strip_prefix('[').ok_or_else(not_an_array)?;
     let mut elements = Vec::new();
 
@@ -39,7 +37,7 @@ pub(in crate::collections) fn split_elements(
     Ok(elements)
 }
 
-pub(in crate::collections) fn decode_elements(
+pub(super) fn decode_elements(
     kind: CollectionKind,
     json_elements: Vec<&RawValue>,
 ) -> Result<Vec<Element>, ViewError> {
@@ -53,14 +51,14 @@ pub(in crate::collections) fn decode_elements(
 }
 
 /// Adds one element in the way that the collection's kind requires.
-pub(in crate::collections) fn add_element(
+pub(super) fn add_element(
     view: &mut TransactionView,
     collection: &mut Collection,
     element: Element,
     list_end: ListEnd,
 ) -> Result<(), ViewError> {
     view.check_time()?;
-    match collection.kind {
+    match collection.elements().kind() {
         CollectionKind::Set => collection.add_member(view, element.payload).map(drop),
         CollectionKind::SortedSet => {
             let previous = collection.sort_key_of(view, &element.payload)?;
@@ -102,6 +100,6 @@ fn not_an_array() -> ViewError {
     invalid("elements must be an array".into())
 }
 
-pub(in crate::collections) fn invalid(reason: String) -> ViewError {
+pub(super) fn invalid(reason: String) -> ViewError {
     ServiceError::InvalidCollection { reason, item: None }.into()
 }

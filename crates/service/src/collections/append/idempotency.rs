@@ -1,6 +1,6 @@
-//! Recognizes the retry of an append by its idempotency key. The first attempt stores a hidden
-//! *record* in its own transaction. The key cannot be attached to the batch instead, because a
-//! transaction shares its batch with other requests.
+//! Recognizes the retry of an append by its idempotency key. The first attempt stores an
+//! idempotency record in its own transaction. The key cannot be attached to the batch instead,
+//! because a transaction shares its batch with other requests.
 
 use bytes::Bytes;
 use kvstore_types::{Key, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
@@ -21,7 +21,7 @@ enum IdempotencyRecord {
 }
 
 /// The result of looking up an append's idempotency key.
-pub(in crate::collections) enum Attempt {
+pub(super) enum Attempt {
     /// The append has not been applied yet, and must write these records.
     First { record_keys: Vec<Key> },
     /// The append has been applied, and has left the collection with this length.
@@ -30,7 +30,7 @@ pub(in crate::collections) enum Attempt {
 
 /// Reads the records of an append to `key`. Fails if the idempotency key was used for a different
 /// request.
-pub(in crate::collections) fn identify_attempt(
+pub(super) fn identify_attempt(
     view: &mut TransactionView,
     key: &Key,
     idempotency_key: &str,
@@ -79,7 +79,7 @@ fn read_record(
     })
 }
 
-pub(in crate::collections) fn write_record(
+pub(super) fn write_record(
     view: &mut TransactionView,
     record_key: &Key,
     request_hash: &[u8],

@@ -1,14 +1,12 @@
-//! Appends elements to a collection for an HTTP request, as a step of a transaction.
+//! Appends elements to a collection for an HTTP request. `routing.rs` receives the request and
+//! chooses the node that runs it. This file has the step that runs in the transaction.
 //!
-//! A collection that needs several requests can be *staged*, so that no client sees it incomplete.
-//! Each request with `AppendStage::Build` appends to a hidden key, which expires if the client
-//! gives up. The request with `AppendStage::Commit` moves that collection to the real key, and then
-//! appends its own elements.
+//! An append can also build a collection under a hidden key, as `staging.rs` describes.
 
-pub(super) mod elements;
-pub(super) mod idempotency;
+mod elements;
+mod idempotency;
 pub(super) mod request;
-pub(super) mod routing;
+mod routing;
 pub(super) mod staging;
 
 use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl};
@@ -19,7 +17,7 @@ use self::{
     elements::{ListEnd, add_element, decode_elements, invalid, split_elements},
     idempotency::{Attempt, identify_attempt, write_record},
     request::{AppendElements, AppendExtras, AppendOutcome},
-    staging::{self, AppendStage},
+    staging::AppendStage,
 };
 use super::{
     collection::Collection,
@@ -37,22 +35,22 @@ const NO_TTL_CODE: u64 = 0;
 
 /// An append in the form in which a follower can send it to the leader.
 #[derive(Serialize, Deserialize)]
-pub(super) struct AppendStep {
+struct AppendStep {
     kind: CollectionKind,
-    pub(super) elements: Box<RawValue>,
+    elements: Box<RawValue>,
     at_front: bool,
     replace: bool,
     last_id: Option<String>,
     #[serde(default)]
-    pub(super) groups: Vec<GroupRecord>,
+    groups: Vec<GroupRecord>,
     /// The new TTL, encoded by `Ttl::code`. `None` keeps the expiry, and `NO_TTL_CODE` clears it.
     ttl_code: Option<u64>,
     idempotency: Option<(String, [u8; 32])>,
     #[serde(skip)]
-    pub(super) extras: AppendExtras,
+    extras: AppendExtras,
     /// The line to log if a staged collection replaces a value.
     #[serde(skip)]
-    pub(super) audit: Option<DeletionAudit>,
+    audit: Option<DeletionAudit>,
 }
 
 impl From<AppendElements> for AppendStep {
@@ -81,11 +79,7 @@ impl From<AppendElements> for AppendStep {
 
 impl AppendStep {
     /// Appends the elements, unless the idempotency key shows that this request has been applied.
-    pub(super) fn run(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-    ) -> Result<AppendOutcome, ViewError> {
+    fn run(&self, view: &mut TransactionView, key: &Key) -> Result<AppendOutcome, ViewError> {
         // An attached element was sent as raw bytes and can be as large as a request body. The
         // transaction may then exceed its size limit by the pages and records that hold it.
         let extra_bytes =
@@ -151,7 +145,7 @@ impl AppendStep {
                 .iter()
                 .any(|field| field.deadline().is_some() && !field.has_expired(view.now()));
         if has_field_ttls && !collection.exists() {
-            collection = Collection::empty_with_field_ttls(collection.key, None);
+            collection = Collection::empty_with_field_ttls(collection.into_key(), None);
         }
 
         let list_end = if self.at_front { ListEnd::Front } else { ListEnd::Back };
@@ -220,21 +214,22 @@ impl AppendStep {
 
     fn set_expiry(&self, collection: &mut Collection) -> Result<(), ViewError> {
         if let Some(AppendStage::Build(_)) = self.extras.stage {
-            collection.ttl = Ttl::from_seconds(STAGED_COLLECTION_SECONDS).ok();
+            collection.set_ttl(Ttl::from_seconds(STAGED_COLLECTION_SECONDS).ok());
             return Ok(());
         }
 
         let Some(code) = self.ttl_code else { return Ok(()) };
-        collection.ttl = if code == NO_TTL_CODE {
+        let ttl = if code == NO_TTL_CODE {
             None
         } else {
             Some(Ttl::from_code(code).map_err(|_| invalid("the TTL is invalid".into()))?)
         };
+        collection.set_ttl(ttl);
 
         // The new expiry must be saved even if no element was added, but it must not create the
         // key.
         if collection.exists() {
-            collection.is_changed = true;
+            collection.mark_changed();
         }
         Ok(())
     }

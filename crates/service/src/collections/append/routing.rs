@@ -1,22 +1,115 @@
-//! The message with which a follower forwards an append to the leader, and the code that runs such
-//! an append on the node that has accepted it.
+//! Checks an append, and runs it on this node or forwards it to the leader.
+//!
+//! A follower forwards appends, because only the leader's lock prevents a busy collection from
+//! changing.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_storage::ForwardedRequest;
-use kvstore_types::{ForwardId, Key, Receipt};
+use kvstore_storage::{ForwardTopic, ForwardedRequest, RejectionReason};
+use kvstore_types::{CollectionKind, Expiry, ForwardId, Key, Receipt, Ttl};
 use serde::{Deserialize, Serialize};
 
-use super::{AppendStep, request::AppendOutcome};
-use crate::{Caller, Service, ServiceError};
+use super::{
+    AppendStep,
+    elements::split_elements,
+    request::{AppendElements, AppendExtras, AppendOutcome},
+};
+use crate::{
+    Caller, DeletionAudit, Permission, Service, ServiceError, Session,
+    collections::element::Element,
+};
+
+impl Session<'_> {
+    /// Adds elements to a collection.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing, a limit is exceeded, the idempotency key was used for a
+    /// different request, or the store fails.
+    pub async fn append_elements(
+        &self,
+        append: AppendElements,
+    ) -> Result<AppendOutcome, ServiceError> {
+        let key = append.key.clone();
+        self.caller.check_key(Permission::Write, &key)?;
+        self.caller.check_key(Permission::Read, &key)?;
+        if let Expiry::Set(ttl) = append.expiry {
+            self.check_ttl(ttl, None)?;
+        }
+        if let Err(error) = self.check_field_deadlines(&append) {
+            return Ok(AppendOutcome::Invalid(format!("in a field of the hash, {error}")));
+        }
+
+        // A forwarded request does not include its caller, so the variant tells the leader about
+        // the `reserve` permission. Consumer groups have their own variant so that an older leader,
+        // which would ignore them, declines the request.
+        let variant = if self.caller.may_use_reserve(key.as_str()) {
+            CollectionRequest::AppendWithReserve
+        } else if append.groups.is_empty() {
+            CollectionRequest::Append
+        } else {
+            CollectionRequest::AppendWithGroups
+        };
+        let mut step = AppendStep::from(append);
+
+        // The extras are a long Redis name, an attached element and the name of a hidden copy
+        // (`stage`), which only imports and `kvstore undo` use. A forwarded request cannot carry
+        // them, so even a follower runs such an append itself.
+        let has_extras =
+            !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None });
+        if has_extras {
+            let audit = step.audit.insert(DeletionAudit::of_undo(self.caller, self.client));
+            audit.add_key(key.clone());
+            let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
+            return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
+        }
+
+        // The leader runs the append itself. It forwards the append only if it loses its leadership
+        // first.
+        let request = Arc::new(variant(step));
+        if !self.is_follower()
+            && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
+        {
+            return Ok(outcome);
+        }
+
+        let body = encode(&(key.as_str(), &*request))?;
+        // The closure says whether the request is abandoned, which would end the retries.
+        if let Some(response) = self.forward(ForwardTopic::Collections, body, &|| false).await? {
+            return serde_json::from_slice(&response)
+                .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error).into());
+        }
+
+        // No leader has taken the request, so this node has to run it.
+        Ok(self.run_locally(key, request, None).await?.ok_or(RejectionReason::NoLeader)?)
+    }
+
+    /// Checks the deadlines of an append's fields like the TTL of a key. The append itself reports
+    /// elements that are invalid.
+    fn check_field_deadlines(&self, append: &AppendElements) -> Result<(), ServiceError> {
+        // Only a store clock that is ahead makes it necessary to decode the elements twice.
+        if append.kind != CollectionKind::Hash || self.passed_only_in_store().is_none() {
+            return Ok(());
+        }
+
+        let json_fields = split_elements(&append.elements).unwrap_or_default();
+        let fields = json_fields
+            .into_iter()
+            .filter_map(|json| Element::from_request(append.kind, json.get()).ok())
+            .chain(append.extras.attached.clone());
+        for deadline in fields.filter_map(|field| field.deadline()) {
+            self.check_ttl(Some(Ttl::until(deadline.as_timestamp())), None)?;
+        }
+        Ok(())
+    }
+}
 
 /// The bytes of elements that count as one *step*, the unit of a transaction's estimated work.
 const BYTES_PER_STEP: usize = 64;
 
 /// A forwarded operation on one collection. The leader declines one that it does not know.
 #[derive(Serialize, Deserialize)]
-pub(in crate::collections) enum CollectionRequest {
+enum CollectionRequest {
     /// Responds with an `AppendOutcome`.
     Append(AppendStep),
     /// The same, for an append with a stream's consumer groups. An earlier version would ignore the
@@ -57,7 +150,7 @@ impl CollectionRequest {
 impl Service {
     /// Handles another node's request. If it fails without effect, that node repeats it and reports
     /// its own error.
-    pub(in crate::collections) async fn respond(
+    pub(in crate::collections) async fn respond_to_append(
         self,
         ForwardedRequest { body, id, response, .. }: ForwardedRequest,
     ) {
@@ -85,7 +178,7 @@ impl Service {
     ///
     /// `id` identifies a request that another node has forwarded. The outcome is then logged as a
     /// *receipt*, from which that node learns the outcome even if the response is lost.
-    pub(in crate::collections) async fn run_locally(
+    async fn run_locally(
         &self,
         key: Key,
         request: Arc<CollectionRequest>,
@@ -117,6 +210,6 @@ fn decode_request(body: &[u8]) -> Option<(Key, CollectionRequest)> {
     Some((Key::new(&key).ok()?, request))
 }
 
-pub(in crate::collections) fn encode(outcome: &impl Serialize) -> Result<Bytes, ServiceError> {
+fn encode(outcome: &impl Serialize) -> Result<Bytes, ServiceError> {
     serde_json::to_vec(outcome).map(Bytes::from).map_err(|_| ServiceError::unexpected_outcome())
 }

@@ -1,7 +1,10 @@
 //! Lets a client build a collection with many appends, and then make it visible with one write.
 //!
-//! The head of a *staged* collection is a hidden entry with a TTL. Listings, watchers and workers
-//! therefore never see a part of the collection, and an abandoned one becomes garbage.
+//! A *staged* collection has its head under a hidden key with a TTL. Listings, watchers and workers
+//! therefore never see it incomplete, and an abandoned one becomes garbage.
+//!
+//! Each request with `AppendStage::Build` appends to the hidden key. The request with
+//! `AppendStage::Commit` moves that collection to the real key, and then appends its own elements.
 
 use kvstore_types::{CollectionKind, Key, Projection};
 
@@ -20,7 +23,7 @@ pub enum AppendStage {
 }
 
 /// Moves a staged collection to its key, without its TTL.
-pub(in crate::collections) fn commit(
+pub(super) fn commit(
     view: &mut TransactionView,
     key: &Key,
     kind: CollectionKind,

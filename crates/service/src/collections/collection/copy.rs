@@ -1,8 +1,4 @@
 //! Copies elements to a new tree, for `COPY` and for trims that keep few elements.
-//!
-//! The *head* of a collection is the value under its key. The *body* of the head holds the elements
-//! of a small collection, or refers to the *tree* of pages that stores a *paged* collection. A
-//! *rank* is the position of an element, counted from 0.
 
 use std::ops::Range;
 
@@ -13,8 +9,9 @@ use crate::{
     Permission, TransactionView, ViewError,
     collections::{
         element::has_members,
+        field_ttls::reminders::HashReminder,
         groups::export_cursor::GroupCursor,
-        head::{PagedHead, reminder_state::ReminderState},
+        head::{PagedHead, ReminderState},
         tree::Direction,
     },
     limits::{TRIM_COPIED_BYTES_MAX, TRIMMED_IN_PLACE_MAX},
@@ -37,14 +34,15 @@ impl Collection {
             return Ok(false);
         }
 
-        let Some(head) = self.head.paged() else { return Ok(false) };
+        let Some(head) = self.elements.paged_head() else { return Ok(false) };
         if !self.is_small_enough_to_copy(view, *head, kept)? {
             return Ok(false);
         }
 
         // Only the elements are taken from the copy, so the rest of the head stays unchanged.
-        self.head.body = self.copy(view, self.key.clone(), kept)?.head.body;
-        self.is_changed = true;
+        let copy = self.copy(view, self.elements.key().clone(), kept)?;
+        let (_, body) = copy.elements.into_key_and_body();
+        self.elements.replace_body(body);
         Ok(true)
     }
 
@@ -53,7 +51,7 @@ impl Collection {
         view.caller().check_key(Permission::Write, &to)?;
 
         // Each member needs an index entry, so this copy could never be committed.
-        if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
+        if has_members(self.elements.kind()) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
 
@@ -61,7 +59,7 @@ impl Collection {
         let mut copy = self.copy(view, to, std::slice::from_ref(&all_ranks))?;
 
         // Only a stream has consumer groups. Without groups, the cursor is `None` from the start.
-        let mut cursor = self.head.groups.map(|_| GroupCursor::START);
+        let mut cursor = self.groups.head().map(|_| GroupCursor::START);
         while let Some(from) = cursor {
             let no_limit = usize::MAX;
             let (records, next) = self.groups(view).export(from, no_limit)?;
@@ -79,14 +77,14 @@ impl Collection {
         head: PagedHead,
         ranges: &[Range<u64>],
     ) -> Result<bool, ViewError> {
-        let mut paged = self.paged(view, head);
+        let kind = self.elements.kind();
+        let mut paged = self.elements.paged(view, head);
         let mut bytes = 0_u64;
 
         for mut range in ranges.iter().cloned() {
             while !range.is_empty() {
                 let cells = paged.next_cells(&mut range, Direction::Forward)?;
-                bytes =
-                    cells.iter().map(|cell| cell.size(self.kind)).fold(bytes, u64::saturating_add);
+                bytes = cells.iter().map(|cell| cell.size(kind)).fold(bytes, u64::saturating_add);
                 if bytes > TRIM_COPIED_BYTES_MAX {
                     return Ok(false);
                 }
@@ -102,16 +100,17 @@ impl Collection {
         to: Key,
         ranges: &[Range<u64>],
     ) -> Result<Self, ViewError> {
-        let mut copy = Self::empty(to, self.kind, self.ttl);
+        let kind = self.elements.kind();
+        let mut copy = Self::empty(to, kind, self.ttl);
         if self.uses_field_ttls() {
             // The copy needs its own reminder to delete expired fields, because a reminder names
             // one key.
-            copy.head.reminder = ReminderState::Missing;
+            copy.reminder = HashReminder::new(ReminderState::Missing);
         }
 
-        for range in ranges {
-            self.visit_range(view, range.clone(), Direction::Forward, |view, element| {
-                match self.kind {
+        for range in ranges.iter().cloned() {
+            self.elements.visit_range(view, range, Direction::Forward, |view, element| {
+                match kind {
                     CollectionKind::Hash => copy.copy_field(view, element)?,
                     _ => copy.insert(view, copy.len(), element)?,
                 }
@@ -121,8 +120,8 @@ impl Collection {
 
         // `last_key` is the highest stream ID or insertion counter ever used. The element that had
         // that key may not have been copied, but the copy must not use the key again.
-        copy.head.last_key = copy.head.last_key.max(self.head.last_key);
-        copy.is_changed = true;
+        copy.elements.raise_last_key(self.elements.last_key());
+        copy.mark_changed();
         Ok(copy)
     }
 }

@@ -1,39 +1,32 @@
 //! Reads and writes the fields of a hash that is not stored as a JSON object, because it is large
-//! or has field TTLs. Every operation treats an expired field as missing (`field_expiry.rs`).
-//!
-//! A hash's fields are ordered by their *sort key*, and a *rank* is a position in that order. A
-//! field's *deadline* is the time at which its TTL ends. The sort key contains the deadline, so a
-//! change of the deadline moves the field (`field_positions.rs`). The fields are either *inline* in
-//! the value under the hash's key (its *head*), or *paged* in a tree.
+//! or has field TTLs. Every operation on a field treats an expired one as missing.
+//! [`field_ttls`](crate::collections::field_ttls) follows a field from its TTL to its deletion.
+
+use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_types::{CollectionKind, Key, Ttl};
+use kvstore_types::{CollectionKind, Key, Projection, Timestamp};
 
 use super::Collection;
 use crate::{
     TransactionView, ViewError,
     collections::{
-        element::{Element, deadline::FieldDeadline},
-        field_ttls::{FieldExpiry, FieldTtl},
-        head::{HeadBody, reminder_state::ReminderState},
+        element::{
+            Element,
+            deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
+            write_json_string,
+        },
+        field_ttls::{FieldExpiry, FieldTtl, expiry::ExpiryLookup, placement::FieldPlacement},
+        head::{HeadBody, PagedHead},
+        part_keys::hash,
+        tree::ROOT_PAGE,
     },
 };
 
-/// The sort key of an element that has no position yet. It contains no deadline.
+/// The sort key of an element that has not been placed yet. It contains no deadline.
 const UNASSIGNED_SORT_KEY: u128 = 0;
 
 impl Collection {
-    /// Starts a hash whose fields will get TTLs. Unlike [`Self::empty`], it is inline while it is
-    /// small. If it is small and has no field TTL when it is saved, it becomes a JSON object.
-    #[must_use]
-    pub const fn empty_with_field_ttls(key: Key, ttl: Option<Ttl>) -> Self {
-        let mut hash = Self::empty(key, CollectionKind::Hash, ttl);
-        // A hash with field TTLs needs a *reminder*, which schedules the deletion of its expired
-        // fields. This state makes the next save write one.
-        hash.head.reminder = ReminderState::Missing;
-        hash
-    }
-
     /// Returns the value of a field.
     pub fn field(
         &self,
@@ -43,7 +36,7 @@ impl Collection {
         let Some(element) = self.field_element(view, field)? else { return Ok(None) };
         match element.field_and_value() {
             Some((stored, value)) if stored == field => Ok(Some(element.payload.slice_ref(value))),
-            _ => Err(view.inconsistent_parts(&self.key)),
+            _ => Err(self.elements.inconsistency(view)),
         }
     }
 
@@ -79,13 +72,13 @@ impl Collection {
             let rank = self.rank_of_field(view, old_key, field)?;
             if FieldDeadline::of_sort_key(old_key) == deadline {
                 element.sort_key = old_key;
-                self.edit(view, rank..rank + 1, Some(element))?;
+                self.elements.edit(view, rank..rank + 1, Some(element))?;
                 return Ok(false);
             }
-            self.edit(view, rank..rank + 1, None)?;
+            self.elements.edit(view, rank..rank + 1, None)?;
         }
 
-        self.insert_field(view, element, deadline)?;
+        self.placement().insert(view, element, deadline)?;
         Ok(!old_expiry.exists())
     }
 
@@ -119,13 +112,13 @@ impl Collection {
         };
 
         let Some(old_key) = self.sort_key_of(view, field)? else { return Ok(()) };
-        let old_expiry = self.expiry_of(view, Some(old_key))?;
+        let old_expiry = self.expiry().of_field(view, Some(old_key))?;
         if !old_expiry.exists() || old_expiry.deadline() == deadline {
             return Ok(());
         }
 
         let rank = self.rank_of_field(view, old_key, field)?;
-        self.move_field(view, rank, deadline)
+        self.placement().move_field(view, rank, deadline)
     }
 
     /// Removes a field, and returns whether it existed.
@@ -140,15 +133,158 @@ impl Collection {
         Ok(FieldExpiry::of_sort_key(Some(sort_key), view.now()).exists())
     }
 
+    /// Returns whether this is a hash that has field TTLs, or has recently had any.
+    #[must_use]
+    pub const fn uses_field_ttls(&self) -> bool {
+        self.reminder.is_used()
+    }
+
+    /// Returns the number of fields that have not expired.
+    pub fn field_count(&self, view: &mut TransactionView) -> Result<u64, ViewError> {
+        let expired = self.expired_ranks(view)?;
+        Ok(self.len() - (expired.end - expired.start))
+    }
+
+    /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
+    pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
+        self.expiry().expired_ranks(view)
+    }
+
+    /// Returns when the next of the existing fields expires.
+    pub fn next_field_expiry(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Option<Timestamp>, ViewError> {
+        if !self.uses_field_ttls() {
+            return Ok(None);
+        }
+        Ok(self.expiry().first_deadline_after(view, view.now())?.map(FieldDeadline::as_timestamp))
+    }
+
+    pub fn field_expiry(
+        &self,
+        view: &mut TransactionView,
+        field: &[u8],
+    ) -> Result<FieldExpiry, ViewError> {
+        let sort_key = self.sort_key_of(view, field)?;
+        self.expiry().of_field(view, sort_key)
+    }
+
+    /// Returns whether an element of this hash has expired, so that a reply must omit it.
+    pub fn hides(&self, view: &mut TransactionView, element: &Element) -> Result<bool, ViewError> {
+        Ok(!self.expiry().of_field(view, Some(element.sort_key))?.exists())
+    }
+
+    /// Returns a hash as a JSON object, or `None` if that would exceed `max_value_bytes`. It
+    /// includes the expired fields that have not been reclaimed, so that it depends only on the
+    /// revision.
+    pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
+        let size = self
+            .elements
+            .body()
+            .document_bytes()
+            .ok_or_else(|| self.elements.inconsistency(view))?;
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
+        if view.check_value_size(size).is_err() {
+            return Ok(None);
+        }
+
+        let reservation = view.reserve(size)?;
+        let mut json = Vec::with_capacity(size);
+        self.visit_all(view, |element| {
+            // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
+            for (text, separator) in element.fields().zip([b',', b':']) {
+                json.push(if json.is_empty() { b'{' } else { separator });
+                write_json_string(&text, &mut json);
+            }
+
+            // Stop at the reserved size, which only an inconsistent tree can exceed.
+            json.len() < size
+        })?;
+        json.push(b'}');
+
+        if json.len() != size {
+            return Err(self.elements.inconsistency(view));
+        }
+        Ok(Some(reservation.attach(json.into())))
+    }
+
+    /// Call this before reading `field` from each of the keys, which the view should already have.
+    /// It reads the parts for all paged hashes at once, and skips the other keys.
+    ///
+    /// # Errors
+    /// See [`Self::open`].
+    pub fn prefetch_field(
+        view: &mut TransactionView,
+        keys: &[Key],
+        field: &[u8],
+    ) -> Result<(), ViewError> {
+        if !view.benefits_from_prefetch() {
+            return Ok(());
+        }
+        let hashes = open_paged_hashes(view, keys)?;
+        view.trim_part_cache();
+
+        // The field's index entry has its sort key, with which the tree's root leads to a leaf.
+        let field_hash = hash(field);
+        let trees = hashes.iter().map(|(_, head)| head.tree);
+        let parts = trees.flat_map(|tree| [tree.index_key(field_hash), tree.part_key(ROOT_PAGE)]);
+        view.fetch_parts(parts.collect());
+
+        let mut leaves = Vec::new();
+        for (collection, head) in &hashes {
+            let mut paged = collection.elements.paged(view, *head);
+            let Some(sort_key) = paged.sort_key_of(field)? else { continue };
+            if let Some(leaf) = paged.leaves_with(&[sort_key])?.last() {
+                leaves.push(head.tree.part_key(leaf.page));
+            }
+        }
+        view.fetch_parts(leaves);
+        Ok(())
+    }
+
+    pub(in crate::collections) const fn expiry(&self) -> ExpiryLookup<'_> {
+        ExpiryLookup::new(&self.elements, self.reminder)
+    }
+
+    pub(super) const fn placement(&mut self) -> FieldPlacement<'_> {
+        FieldPlacement::new(&mut self.elements, &mut self.reminder)
+    }
+
+    /// Removes a range of expired fields. Unlike [`Self::remove`], it never copies the other fields.
+    pub(in crate::collections) fn remove_expired(
+        &mut self,
+        view: &mut TransactionView,
+        ranks: Range<u64>,
+    ) -> Result<(), ViewError> {
+        self.elements.edit(view, ranks, None)
+    }
+
+    /// Writes a reminder for the earliest deadline, without recording it in the head.
+    pub(in crate::collections) fn repeat_reminder(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<(), ViewError> {
+        self.reminder.repeat(view, &self.elements)
+    }
+
+    /// Replaces a reminder that has been handled and deleted. The hash must then be saved.
+    pub(in crate::collections) fn renew_reminder(
+        &mut self,
+        view: &mut TransactionView,
+    ) -> Result<(), ViewError> {
+        self.reminder.renew(view, &self.elements)
+    }
+
     /// Adds an element of another hash with its TTL. This hash must not have the field.
-    pub(in crate::collections) fn copy_field(
+    pub(super) fn copy_field(
         &mut self,
         view: &mut TransactionView,
         element: Element,
     ) -> Result<(), ViewError> {
         self.prepare_for_field(view, &element)?;
         let deadline = element.deadline();
-        self.insert_field(view, element, deadline)
+        self.placement().insert(view, element, deadline)
     }
 
     /// Checks the size of a field, and makes the hash paged if its head cannot take the field. That
@@ -172,19 +308,21 @@ impl Collection {
         view: &mut TransactionView,
         field: &[u8],
     ) -> Result<Option<Element>, ViewError> {
-        let head = match &self.head.body {
+        let head = match self.elements.body() {
             HeadBody::Paged(head) => *head,
             HeadBody::Inline(elements) => {
-                let Some(rank) = elements.position(self.kind, field) else { return Ok(None) };
+                let Some(rank) = elements.position(self.elements.kind(), field) else {
+                    return Ok(None);
+                };
                 let element = self.get(view, rank as u64)?;
                 return Ok(if self.hides(view, &element)? { None } else { Some(element) });
             }
         };
 
         let Some(sort_key) = self.sort_key_of(view, field)? else { return Ok(None) };
-        match self.expiry_of(view, Some(sort_key))? {
+        match self.expiry().of_field(view, Some(sort_key))? {
             FieldExpiry::NoField => Ok(None),
-            FieldExpiry::Never => self.paged(view, head).element_at(sort_key).map(Some),
+            FieldExpiry::Never => self.elements.paged(view, head).element_at(sort_key).map(Some),
             // Only a field without a TTL is sure to have a unique sort key. This one must be
             // searched among the fields that share its sort key.
             FieldExpiry::At(_) => {
@@ -193,4 +331,42 @@ impl Collection {
             }
         }
     }
+
+    /// Returns the rank of a stored field. `sort_key` is the result of [`Self::sort_key_of`].
+    fn rank_of_field(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+        field: &[u8],
+    ) -> Result<u64, ViewError> {
+        match self.elements.body() {
+            HeadBody::Inline(elements) => match elements.position(self.elements.kind(), field) {
+                Some(rank) => Ok(rank as u64),
+                None => Err(self.elements.inconsistency(view)),
+            },
+            HeadBody::Paged(_) if sort_key < FIRST_EXPIRING_KEY => self.rank_of(view, sort_key),
+            HeadBody::Paged(head) => {
+                self.elements.paged(view, *head).rank_by_hash(sort_key, hash(field))
+            }
+        }
+    }
+}
+
+fn open_paged_hashes(
+    view: &mut TransactionView,
+    keys: &[Key],
+) -> Result<Vec<(Collection, PagedHead)>, ViewError> {
+    let mut hashes = Vec::new();
+    for key in keys {
+        let Some(value) = view.get(key, Projection::Full)? else { continue };
+        if Collection::paged_kind(&value) != Some(CollectionKind::Hash) {
+            continue;
+        }
+
+        let collection = Collection::open(view, key.clone(), CollectionKind::Hash)?;
+        if let Some(&head) = collection.elements.paged_head() {
+            hashes.push((collection, head));
+        }
+    }
+    Ok(hashes)
 }

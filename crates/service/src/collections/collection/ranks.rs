@@ -1,18 +1,22 @@
-//! Reads the elements of a collection by rank.
-//!
-//! The value under a collection's key is its *head*. An *inline* collection has its elements in the
-//! head, while the head of a *paged* one names a tree. Elements are ordered by their *sort key*,
-//! and a *rank* is a position in that order, counted from 0.
+//! Reads, inserts and removes the elements of a collection by rank, and moves them to a tree when
+//! they outgrow the head.
 
 use std::ops::Range;
 
+use kvstore_types::{CollectionKind, limits::TRANSACTION_ITEMS_MAX};
+
 use super::Collection;
 use crate::{
-    TransactionView, ViewError,
+    ServiceError, TransactionView, ViewError,
     collections::{
-        element::Element, head::HeadBody, paged::leaf_cell::LeafCell, part_keys::hash,
+        element::{Element, has_members},
+        head::{HeadBody, PagedHead},
+        paged::leaf_cell::LeafCell,
+        part_keys::hash,
+        ranked_elements::next_rank,
         tree::Direction,
     },
+    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX},
 };
 
 impl Collection {
@@ -28,48 +32,21 @@ impl Collection {
         reverse: bool,
         visit: impl FnMut(&mut TransactionView, Element) -> Result<bool, E>,
     ) -> Result<(), E> {
-        self.visit_range(view, range, Direction::reverse_if(reverse), visit)
+        self.elements.visit_range(view, range, Direction::reverse_if(reverse), visit)
     }
 
     /// Passes all elements to `visit` in rank order, until it returns `false`.
     pub(crate) fn visit_all(
         &self,
         view: &mut TransactionView,
-        mut visit: impl FnMut(Element) -> bool,
+        visit: impl FnMut(Element) -> bool,
     ) -> Result<(), ViewError> {
-        self.visit_range(view, 0..self.len(), Direction::Forward, |_, element| Ok(visit(element)))
+        self.elements.visit_all(view, visit)
     }
 
     /// Returns the element with this rank.
     pub fn get(&self, view: &mut TransactionView, rank: u64) -> Result<Element, ViewError> {
-        let mut found = None;
-        self.visit_range(view, rank..rank + 1, Direction::Forward, |_, element| {
-            found = Some(element);
-            Ok::<_, ViewError>(false)
-        })?;
-        found.ok_or_else(|| view.inconsistent_parts(&self.key))
-    }
-
-    pub(in crate::collections) fn visit_range<E: From<ViewError>>(
-        &self,
-        view: &mut TransactionView,
-        mut range: Range<u64>,
-        direction: Direction,
-        mut visit: impl FnMut(&mut TransactionView, Element) -> Result<bool, E>,
-    ) -> Result<(), E> {
-        let elements = match &self.head.body {
-            HeadBody::Inline(elements) => elements,
-            HeadBody::Paged(head) => return self.paged(view, *head).visit(range, direction, visit),
-        };
-
-        while let Some(rank) = next_rank(&mut range, direction) {
-            let element =
-                elements.get(self.kind, rank as usize).ok_or_else(|| self.corruption())?;
-            if !visit(view, element)? {
-                break;
-            }
-        }
-        Ok(())
+        self.elements.get(view, rank)
     }
 
     /// A faster [`Self::visit`] for the small payloads of a paged collection. Returns `false` if
@@ -81,8 +58,8 @@ impl Collection {
         range: Range<u64>,
         visit: impl FnMut(&[u8]),
     ) -> Result<bool, ViewError> {
-        let Some(head) = self.head.paged() else { return Ok(false) };
-        self.paged(view, *head).visit_in_page(range, visit)
+        let Some(head) = self.elements.paged_head() else { return Ok(false) };
+        self.elements.paged(view, *head).visit_in_page(range, visit)
     }
 
     /// Passes the rank of each list element that equals `payload` to `found`, until it returns
@@ -102,16 +79,19 @@ impl Collection {
         // Each element that is visited takes its rank from this range.
         let mut ranks = range.clone();
 
-        let Some(head) = self.head.paged() else {
-            return self.visit_range(view, range, direction, |_, element| {
-                match next_rank(&mut ranks, direction) {
+        let Some(head) = self.elements.paged_head() else {
+            return self.elements.visit_range(
+                view,
+                range,
+                direction,
+                |_, element| match next_rank(&mut ranks, direction) {
                     Some(rank) if element.payload == payload => found(rank),
                     _ => Ok(true),
-                }
-            });
+                },
+            );
         };
 
-        let mut paged = self.paged(view, *head);
+        let mut paged = self.elements.paged(view, *head);
         let payload_hash = hash(payload);
         while !range.is_empty() {
             for cell in paged.next_cells(&mut range, direction)? {
@@ -130,12 +110,7 @@ impl Collection {
 
     /// Returns the number of elements whose sort key is less than `sort_key`.
     pub fn rank_of(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
-        match &self.head.body {
-            HeadBody::Inline(elements) => {
-                Ok(elements.rank_of(self.kind, sort_key).ok_or_else(|| self.corruption())? as u64)
-            }
-            HeadBody::Paged(head) => Ok(self.paged(view, *head).seek(sort_key)?.0),
-        }
+        self.elements.rank_of(view, sort_key)
     }
 
     /// Returns the number of elements whose sort key is not greater than `sort_key`.
@@ -145,13 +120,138 @@ impl Collection {
             None => Ok(self.len()),
         }
     }
-}
 
-/// Removes the rank that a scan in this direction visits next.
-#[inline]
-fn next_rank(ranks: &mut Range<u64>, direction: Direction) -> Option<u64> {
-    match direction {
-        Direction::Forward => ranks.next(),
-        Direction::Reverse => ranks.next_back(),
+    /// Inserts an element, except into a hash. The caller must keep sort keys in order and members
+    /// distinct.
+    pub fn insert(
+        &mut self,
+        view: &mut TransactionView,
+        rank: u64,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        self.splice(view, rank..rank, element)
+    }
+
+    /// Replaces a range of ranks with one element.
+    pub fn splice(
+        &mut self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        self.check_size(view, &element)?;
+
+        // The sort key of a sorted set is a score, and not an ID or a counter that must keep
+        // growing.
+        if self.elements.kind() != CollectionKind::SortedSet {
+            self.elements.raise_last_key(element.sort_key);
+        }
+        self.groups.count_added_entry();
+
+        if self.needs_tree_for(&range, &element) {
+            self.make_paged(view)?;
+        }
+        self.elements.edit(view, range, Some(element))
+    }
+
+    /// Removes a range of ranks.
+    pub fn remove(
+        &mut self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+    ) -> Result<(), ViewError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+
+        // If few elements remain, copying them to a new tree is cheaper than removing the others.
+        let was_copied = self.try_keep_only(view, &[0..range.start, range.end..self.len()])?;
+        if was_copied {
+            return Ok(());
+        }
+
+        // In a set, sorted set or hash, each element has an index entry to delete. A removal of
+        // this size could therefore never be committed.
+        if has_members(self.elements.kind())
+            && range.end - range.start > TRANSACTION_ITEMS_MAX as u64
+        {
+            return Err(ViewError::TooManyKeys);
+        }
+        match self.elements.paged_head() {
+            Some(head) if range == (0..head.length) => self.clear_paged(view, *head),
+            _ => self.elements.edit(view, range, None),
+        }
+    }
+
+    /// Applies the limit on the size of a value to each string of an element.
+    #[inline]
+    pub(super) fn check_size(
+        &self,
+        view: &TransactionView,
+        element: &Element,
+    ) -> Result<(), ServiceError> {
+        match self.elements.kind() {
+            CollectionKind::Hash | CollectionKind::Stream => {
+                element.fields().try_for_each(|field| view.check_value_size(field.len()))
+            }
+            _ => view.check_value_size(element.payload.len()),
+        }
+    }
+
+    /// Returns whether the collection must be paged before `element` replaces a range. Other
+    /// collections that outgrow their head become paged when they are saved.
+    #[inline]
+    pub(super) fn needs_tree_for(&self, range: &Range<u64>, element: &Element) -> bool {
+        // Only an insertion counts the existing elements, because a replacement also frees space.
+        let inline_bytes = match self.elements.body() {
+            HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
+            _ => 0,
+        };
+
+        // A small hash without field TTLs is a JSON object, so it has no inline form.
+        let has_no_inline_form =
+            self.elements.kind() == CollectionKind::Hash && !self.uses_field_ttls();
+        has_no_inline_form
+            || self.len() >= INLINE_ELEMENTS_MAX as u64
+            || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
+    }
+
+    /// Moves inline elements into a new tree.
+    pub(super) fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        let Some(elements) = self.elements.start_tree(view)? else { return Ok(()) };
+
+        let kind = self.elements.kind();
+        for index in 0..elements.len() {
+            let element = elements.get(kind, index).ok_or_else(|| self.elements.corruption())?;
+            if kind == CollectionKind::Hash {
+                let deadline = element.deadline();
+                self.placement().insert(view, element, deadline)?;
+            } else {
+                let end = self.len();
+                self.elements.edit(view, end..end, Some(element))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes all elements of a paged collection.
+    fn clear_paged(
+        &mut self,
+        view: &mut TransactionView,
+        head: PagedHead,
+    ) -> Result<(), ViewError> {
+        // A small tree is deleted now, while a large tree is left to the garbage collector.
+        if head.length <= INLINE_ELEMENTS_MAX as u64 {
+            self.elements.edit(view, 0..head.length, None)?;
+
+            // A stream with consumer groups is always paged, so it keeps its empty tree.
+            if self.has_had_groups() {
+                return Ok(());
+            }
+            view.delete_part(&head.tree.owner_key())?;
+        }
+
+        self.elements.replace_body(HeadBody::EMPTY);
+        Ok(())
     }
 }

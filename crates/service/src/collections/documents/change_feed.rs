@@ -1,5 +1,4 @@
-//! Shows large hashes as JSON objects in the change feed. The feed contains only a hash's *head*,
-//! which is the value under its key and does not hold the fields.
+//! Assembles the hashes in the change feed, which contains only their heads.
 //!
 //! Only the current state of a hash can be read, so its earlier changes are omitted. For example, a
 //! page has changes of a hash at revisions 5 and 7, but the hash is already at revision 9. The
@@ -11,7 +10,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kvstore_types::{ChangeEvent, Consistency, Entry, FeedQuery, Key, limits::PAGE_BYTES_MAX};
 
-use super::{cannot_be_assembled, is_hash_head, latest::LatestDocuments};
+use super::{cannot_be_assembled, is_hash_head};
 use crate::{Service, ServiceError};
 
 pub(crate) enum AssembledPage {
@@ -147,4 +146,42 @@ async fn read_hash(
 
 fn is_hash_change(event: &ChangeEvent) -> bool {
     matches!(event, ChangeEvent::Put(entry) if is_hash_head(entry))
+}
+
+/// The latest states of hashes that change faster than the change feed can read them. Such a state
+/// is delivered when the feed reaches the change that wrote it.
+#[derive(Default)]
+struct LatestDocuments(HashMap<Key, Entry>);
+
+impl LatestDocuments {
+    /// Reads hashes until they fill a page that already has `page_bytes`. A hash that cannot be read
+    /// is left out.
+    async fn read(
+        service: &Service,
+        query: &FeedQuery,
+        keys: Vec<Key>,
+        mut page_bytes: usize,
+    ) -> Self {
+        let mut documents = HashMap::new();
+        for key in keys {
+            if page_bytes >= PAGE_BYTES_MAX {
+                break;
+            }
+            if let Some(entry) = Box::pin(service.latest_document(&key, query.projection)).await {
+                page_bytes += entry.value.as_ref().map_or(0, Bytes::len);
+                documents.insert(key, entry);
+            }
+        }
+        Self(documents)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the latest state of a hash, if it has been read and `change` has written it.
+    fn written_by(&self, change: &Entry) -> Option<&Entry> {
+        let latest = self.0.get(&change.key)?;
+        (latest.header.revision == change.header.revision).then_some(latest)
+    }
 }

@@ -1,12 +1,11 @@
-//! Lists a hash for a client that wants to see field TTLs, which a JSON object (*document*) cannot
-//! show. A hash in which a field has a TTL is listed as its *head*, the value under its key. Any
-//! other hash is listed as its document.
+//! Lists a hash for a client that wants to see field TTLs, which a document cannot show. A hash in
+//! which a field has a TTL is listed as its head. Any other hash is listed as its document.
 
 use std::sync::Arc;
 
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, Projection};
 
-use super::{current::read_document, decode_hash_head};
+use super::{decode_hash_head, read_document};
 use crate::{
     Caller, Service, ServiceError, TransactionView, ViewError,
     collections::{collection::Collection, head::HeadBody},
@@ -15,7 +14,7 @@ use crate::{
 
 /// What a head shows about the TTLs of its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum FieldTtls {
+enum TtlPresence {
     Absent,
     Present,
     /// The fields are stored in a separate tree, and some have recently had TTLs.
@@ -25,7 +24,7 @@ enum FieldTtls {
 impl Service {
     /// Returns the entry to list for a hash, or `None` if its key no longer exists. A head is
     /// returned with its value, whatever the projection.
-    pub(in crate::collections) async fn document_unless_field_ttls(
+    pub(super) async fn document_unless_field_ttls(
         &self,
         listed: Entry,
         projection: Projection,
@@ -47,10 +46,10 @@ impl Service {
             return Ok(None);
         };
 
-        match FieldTtls::of(&head) {
-            FieldTtls::Absent => Ok(Some(self.without_value(head))),
+        match TtlPresence::of(&head) {
+            TtlPresence::Absent => Ok(Some(self.without_value(head))),
             // A listing of headers does not read the tree, so it assumes that a TTL exists.
-            FieldTtls::Present | FieldTtls::Possible => Ok(Some(head)),
+            TtlPresence::Present | TtlPresence::Possible => Ok(Some(head)),
         }
     }
 
@@ -60,11 +59,11 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Option<Entry>, ServiceError> {
         let key = head.key.clone();
-        let field_ttls = FieldTtls::of(&head);
-        if field_ttls == FieldTtls::Present {
+        let field_ttls = TtlPresence::of(&head);
+        if field_ttls == TtlPresence::Present {
             return Ok(Some(head));
         }
-        if field_ttls == FieldTtls::Absent
+        if field_ttls == TtlPresence::Absent
             && let Some(document) =
                 self.document_if_unchanged(head, Projection::Full, consistency).await?
         {
@@ -82,7 +81,7 @@ impl Service {
     }
 }
 
-impl FieldTtls {
+impl TtlPresence {
     fn of(entry: &Entry) -> Self {
         let Some(head) = decode_hash_head(entry) else { return Self::Absent };
         let HeadBody::Inline(fields) = &head.body else {
@@ -103,7 +102,7 @@ fn read_document_unless_field_ttls(
     key: &Key,
 ) -> Result<Option<Entry>, ViewError> {
     let has_deadlines = match Collection::open(view, key.clone(), CollectionKind::Hash) {
-        Ok(hash) => hash.has_deadlines(view)?,
+        Ok(hash) => hash.expiry().has_deadlines(view)?,
         Err(ViewError::WrongType) => false,
         Err(error) => return Err(error),
     };

@@ -1,6 +1,4 @@
-//! Shows the hashes in a listing as JSON objects (*documents*). The store lists a large hash, or
-//! one with field TTLs, only as its *head*, which is the value under its key. To *assemble* a hash
-//! is to build its document.
+//! Assembles the hashes in a listing, for which the store returns only their heads.
 //!
 //! Assembling can make a page too large or too slow, so the page may end early. A hash that cannot
 //! be assembled is listed as its head, so that it does not block the listing.

@@ -1,4 +1,5 @@
-//! The deadline of a hash's field, which is stored in the field's sort key.
+//! The *deadline* of a hash's field is the time at which its TTL ends. It is stored in the field's
+//! sort key.
 //!
 //! The sort key of a field without a TTL is an insertion counter. That of a field with a TTL has
 //! bit 63 set, followed by 48 bits for the deadline and 15 bits of a hash of the field's name. The

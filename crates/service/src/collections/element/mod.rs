@@ -1,5 +1,8 @@
 //! The elements of all kinds of collections, their sort keys, and their JSON form.
 //!
+//! The *sort key* of an element is the number by which its collection orders it. An *insertion
+//! counter* numbers the members in the order of their arrival.
+//!
 //! | Kind | Sort key | Payload | JSON |
 //! |---|---|---|---|
 //! | List | none | the element | `"a"` |

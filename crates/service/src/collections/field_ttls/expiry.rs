@@ -1,13 +1,5 @@
-//! Determines which fields of a hash have expired. An expired field stays in the hash until it is
-//! reclaimed (`expired_fields.rs`), and commands treat it as missing.
-//!
-//! A hash's fields are ordered by their *sort key*, and a *rank* is a position in that order. A
-//! field's *deadline* is the time at which its TTL ends. The expired fields are one range of ranks:
-//!
-//! ```text
-//! fields without a TTL | expired fields | fields that expire later
-//! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
-//! ```
+//! Determines which fields of a hash have expired. Such a field stays in the hash until it is
+//! reclaimed, and commands treat it as missing.
 //!
 //! An expired field is *retained* if its deadline has passed only in a jump of the clock that may be
 //! wrong ([`ConfirmedTime`]). It is hidden like the others, but only a client may delete it.
@@ -21,36 +13,38 @@ use std::ops::Range;
 use kvstore_storage::ConfirmedTime;
 use kvstore_types::Timestamp;
 
-use super::FieldExpiry;
+use super::{FieldExpiry, reminders::HashReminder};
 use crate::{
     TransactionView, ViewError,
     collections::{
-        collection::Collection,
-        element::{
-            Element,
-            deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
-        },
+        element::deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
+        ranked_elements::RankedElements,
     },
 };
 
-impl Collection {
-    /// Returns whether this is a hash that has field TTLs, or has recently had any.
-    #[must_use]
-    pub const fn uses_field_ttls(&self) -> bool {
-        self.head.uses_field_ttls()
-    }
+/// Answers questions about the deadlines of an open hash. It never changes the fields.
+pub(in crate::collections) struct ExpiryLookup<'a> {
+    fields: &'a RankedElements,
+    /// The reminder often shows without a read that no field has expired.
+    reminder: HashReminder,
+}
 
-    /// Returns the number of fields that have not expired.
-    pub fn field_count(&self, view: &mut TransactionView) -> Result<u64, ViewError> {
-        let expired = self.expired_ranks(view)?;
-        Ok(self.len() - (expired.end - expired.start))
+impl<'a> ExpiryLookup<'a> {
+    pub(in crate::collections) const fn new(
+        fields: &'a RankedElements,
+        reminder: HashReminder,
+    ) -> Self {
+        Self { fields, reminder }
     }
 
     /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
-    pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
+    pub(in crate::collections) fn expired_ranks(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Range<u64>, ViewError> {
         let expired = self.ranks_until(view, view.now())?;
         if !expired.is_empty() {
-            let last_expired = self.cell_at(view, expired.end - 1)?;
+            let last_expired = self.fields.cell_at(view, expired.end - 1)?;
             self.confirm_expiry(view, last_expired.sort_key())?;
         }
         Ok(expired)
@@ -67,7 +61,7 @@ impl Collection {
         let Some(skipped) = confirmed.skipped() else { return Ok([expired, 0..0]) };
 
         let mut rank_after = |time| -> Result<u64, ViewError> {
-            let rank = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+            let rank = self.fields.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
             Ok(rank.clamp(expired.start, expired.end))
         };
         let retained = rank_after(skipped.after)?..rank_after(skipped.until)?;
@@ -80,7 +74,7 @@ impl Collection {
         &self,
         view: &mut TransactionView,
     ) -> Result<bool, ViewError> {
-        Ok(self.uses_field_ttls() && self.ranks_until(view, view.now())? == (0..self.len()))
+        Ok(self.reminder.is_used() && self.ranks_until(view, view.now())? == (0..self.fields.len()))
     }
 
     /// Returns whether this hash may be deleted, because all of its fields have expired for good.
@@ -94,18 +88,7 @@ impl Collection {
         }
 
         let deletable = self.deletable_ranks(view, view.confirmed_time())?;
-        Ok(rank_count(&deletable) == self.len())
-    }
-
-    /// Returns when the next of the existing fields expires.
-    pub fn next_field_expiry(
-        &self,
-        view: &mut TransactionView,
-    ) -> Result<Option<Timestamp>, ViewError> {
-        if !self.uses_field_ttls() {
-            return Ok(None);
-        }
-        Ok(self.first_deadline_after(view, view.now())?.map(FieldDeadline::as_timestamp))
+        Ok(rank_count(&deletable) == self.fields.len())
     }
 
     /// Returns the ranks of the fields whose deadlines are not after `time`.
@@ -114,35 +97,21 @@ impl Collection {
         view: &mut TransactionView,
         time: Timestamp,
     ) -> Result<Range<u64>, ViewError> {
-        if !self.head.reminder.may_have_expired_fields(time) {
+        if !self.reminder.may_have_expired_fields(time) {
             return Ok(0..0);
         }
 
-        let start = self.rank_of(view, FIRST_EXPIRING_KEY)?;
-        let end = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
-        if start > end || end > self.len() {
-            return Err(view.inconsistent_parts(&self.key));
+        let start = self.fields.rank_of(view, FIRST_EXPIRING_KEY)?;
+        let end = self.fields.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+        if start > end || end > self.fields.len() {
+            return Err(self.fields.inconsistency(view));
         }
         Ok(start..end)
     }
 
-    pub fn field_expiry(
-        &self,
-        view: &mut TransactionView,
-        field: &[u8],
-    ) -> Result<FieldExpiry, ViewError> {
-        let sort_key = self.sort_key_of(view, field)?;
-        self.expiry_of(view, sort_key)
-    }
-
-    /// Returns whether an element of this hash has expired, so that a reply must omit it.
-    pub fn hides(&self, view: &mut TransactionView, element: &Element) -> Result<bool, ViewError> {
-        Ok(!self.expiry_of(view, Some(element.sort_key))?.exists())
-    }
-
-    /// Returns the expiry of a field for a reply. `sort_key` is the result of [`Self::sort_key_of`].
+    /// Returns the expiry of a field for a reply. `sort_key` is `None` if it is not stored.
     #[inline]
-    pub(in crate::collections) fn expiry_of(
+    pub(in crate::collections) fn of_field(
         &self,
         view: &mut TransactionView,
         sort_key: Option<u128>,
@@ -161,7 +130,7 @@ impl Collection {
     /// such a write conflicts. A read without locks is repeated as a transaction for that purpose.
     fn confirm_expiry(&self, view: &mut TransactionView, sort_key: u128) -> Result<(), ViewError> {
         let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
-        let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };
+        let Some(head) = view.stored_entry(self.fields.key()) else { return Ok(()) };
 
         // A write that can still commit has read this head, so its clock is at least the head's
         // `updated_at`. If the deadline had passed by then, that write sees the field as expired.
@@ -171,13 +140,14 @@ impl Collection {
             return Ok(());
         }
 
-        // A jump that may be wrong must not cause a write, after which the key would count as written
-        // under the new clock and lose its own protection. The field may come back in any case.
+        // A jump that may be wrong must not cause a write, after which the key would count as
+        // written under the new clock and lose its own protection. The field may come back in any
+        // case.
         let skipped = view.confirmed_time().skipped();
         if skipped.is_some_and(|skipped| deadline.has_passed(skipped.until)) {
             return Ok(());
         }
-        view.fence_earlier_writes(&self.key)
+        view.fence_earlier_writes(self.fields.key())
     }
 
     /// Returns whether any stored field has a deadline, even if it has passed.
@@ -185,7 +155,7 @@ impl Collection {
         &self,
         view: &mut TransactionView,
     ) -> Result<bool, ViewError> {
-        Ok(self.uses_field_ttls() && self.earliest_deadline(view)?.is_some())
+        Ok(self.reminder.is_used() && self.earliest_deadline(view)?.is_some())
     }
 
     /// Returns the earliest deadline of any stored field, even if it has passed.
@@ -209,11 +179,11 @@ impl Collection {
         view: &mut TransactionView,
         sort_key: u128,
     ) -> Result<Option<FieldDeadline>, ViewError> {
-        let rank = self.rank_of(view, sort_key)?;
-        if rank >= self.len() {
+        let rank = self.fields.rank_of(view, sort_key)?;
+        if rank >= self.fields.len() {
             return Ok(None);
         }
-        Ok(FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key()))
+        Ok(FieldDeadline::of_sort_key(self.fields.cell_at(view, rank)?.sort_key()))
     }
 }
 

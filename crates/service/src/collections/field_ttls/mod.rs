@@ -1,9 +1,34 @@
-//! The TTL of a field of a hash, as commands read and set it.
+//! The TTLs of the fields of a hash, from `HEXPIRE` to the deletion of the field.
+//!
+//! A field's [`FieldDeadline`] is stored in its sort key, so the expired fields are one range of
+//! ranks:
+//!
+//! ```text
+//! fields without a TTL | expired fields | fields that expire later
+//! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
+//! ```
+//!
+//! A field with a TTL passes through these steps:
+//!
+//! 1. `HEXPIRE` calls `Collection::set_field_ttl` in `collection/fields.rs`. [`placement`] moves the
+//!    field to the rank of its new deadline.
+//! 2. The command saves the hash. Unless an earlier reminder exists, [`reminders`] writes one that
+//!    is due no later than the deadline.
+//! 3. The deadline passes. The field is still stored, but [`expiry`] makes every command treat it
+//!    as missing.
+//! 4. The background task in [`reclamation`](super::reclamation) lists the due reminders
+//!    (`reclamation/round.rs`).
+//! 5. One transaction for each reminder deletes the hash's expired fields and the reminder, and
+//!    writes the reminder for the next deadline (`reclamation/transaction.rs`).
+//!
+//! In all steps, only [`HashReminder`](reminders::HashReminder) changes what the head records about
+//! reminders, and only [`RankedElements`](super::ranked_elements::RankedElements) changes the
+//! fields.
 
 pub(super) mod expiry;
+pub(super) mod new_deadlines;
 pub(super) mod placement;
 pub(super) mod reminders;
-pub(super) mod save;
 
 use kvstore_types::Timestamp;
 

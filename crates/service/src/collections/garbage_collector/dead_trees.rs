@@ -1,9 +1,7 @@
 //! Decides whether a tree is *dead*, which means that no head names it anymore.
 //!
-//! A large collection keeps its elements in a tree of hidden entries, which are called *parts*. The
-//! value under the collection's key is its *head*, which names the tree by a random ID. The tree's
-//! *owner record* contains the key of that head. A dead tree can never be used again, because a
-//! write can only copy a tree's ID from a head that still exists.
+//! A dead tree can never be used again, because a write can only copy a tree's ID from a head that
+//! still exists.
 
 use std::sync::Arc;
 
@@ -17,15 +15,15 @@ use crate::{
     limits::SMALL_TRANSACTION_STEPS,
 };
 
-pub(in crate::collections) struct OwnerRecord {
-    pub(in crate::collections) entry: Entry,
+pub(super) struct OwnerRecord {
+    pub(super) entry: Entry,
     tree: TreeId,
     /// `None` if an earlier round has marked the tree as dead.
-    pub(in crate::collections) head_key: Option<Key>,
+    pub(super) head_key: Option<Key>,
 }
 
 impl OwnerRecord {
-    pub(in crate::collections) fn parse(entry: Entry) -> Result<Self, ServiceError> {
+    pub(super) fn parse(entry: Entry) -> Result<Self, ServiceError> {
         let tree = tree_of(&entry)?;
         let head_key = match entry.value.as_deref() {
             None => return Err(corrupt(&entry)),
@@ -37,7 +35,7 @@ impl OwnerRecord {
 
     /// Applies [`may_name`] to the entry under the head's key. That entry lacks its value only if
     /// the value is far larger than a head that names a tree.
-    pub(in crate::collections) fn may_be_named_by(&self, head: &Entry) -> bool {
+    pub(super) fn may_be_named_by(&self, head: &Entry) -> bool {
         head.value
             .as_ref()
             .is_some_and(|bytes| may_name(self.tree, head.media_type.as_ref(), bytes))
@@ -47,10 +45,7 @@ impl OwnerRecord {
 impl Service {
     /// Returns whether a tree that its head no longer names may be deleted now. On PostgreSQL, such
     /// a tree is first only marked as dead, and the result is `false` until the next round.
-    pub(in crate::collections) async fn is_dead(
-        &self,
-        owner: &OwnerRecord,
-    ) -> Result<bool, ServiceError> {
+    pub(super) async fn is_dead(&self, owner: &OwnerRecord) -> Result<bool, ServiceError> {
         let Some(key) = &owner.head_key else { return Ok(true) };
 
         // In a cluster, only the leader may collect garbage.
@@ -101,7 +96,7 @@ fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool 
     }
 }
 
-pub(in crate::collections) fn tree_of(owner: &Entry) -> Result<TreeId, ServiceError> {
+pub(super) fn tree_of(owner: &Entry) -> Result<TreeId, ServiceError> {
     TreeId::from_owner_key(&owner.key).ok_or_else(|| corrupt(owner))
 }
 

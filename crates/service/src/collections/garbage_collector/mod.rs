@@ -1,18 +1,14 @@
 //! The garbage collector, which deletes the trees that no head names anymore.
 //!
-//! A large collection keeps its elements in a tree of hidden entries, which are called *parts*. The
-//! value under the collection's key is its *head*, which names the tree by a random ID. The tree's
-//! *owner record* contains the key of that head.
-//!
-//! Each round lists the owner records, checks their heads (`dead_trees.rs`) and deletes the dead
-//! trees (`tree_deletion.rs`). To limit its load, the collector pauses after each page of checks,
-//! and after each batch of deletions, for as long as that step took. It pauses much longer after a
-//! page without a dead tree. It has no fixed rate limit, because a fast writer could create garbage
-//! at a higher rate.
+//! Each round lists the [owner records](super::owner_records), checks their heads (`dead_trees.rs`)
+//! and deletes the dead trees (`tree_deletion.rs`). To limit its load, the collector pauses after
+//! each page of checks, and after each batch of deletions, for as long as that step took. It pauses
+//! much longer after a page without a dead tree. It has no fixed rate limit, because a fast writer
+//! could create garbage at a higher rate.
 
-pub(super) mod dead_trees;
+mod dead_trees;
 pub(super) mod idle_rounds;
-pub(super) mod tree_deletion;
+mod tree_deletion;
 
 use futures_util::{StreamExt as _, stream};
 use kvstore_storage::{StoreError, job_health};
@@ -36,14 +32,14 @@ const BACKLOG: &str = "kvstore_collector_backlog";
 
 /// The progress of one round of the collector.
 #[derive(Default)]
-struct Round {
+struct CollectorRound {
     /// The number of dead trees that the round has found but not deleted.
     backlog: u32,
     summary: RoundSummary,
     first_error: Option<ServiceError>,
 }
 
-impl Round {
+impl CollectorRound {
     fn record_error(&mut self, error: ServiceError) {
         self.first_error.get_or_insert(error);
     }
@@ -92,7 +88,7 @@ impl Service {
     async fn run_collector_round(&self, rest_factor: u32) -> Result<RoundSummary, ServiceError> {
         let mut query =
             RangeQuery { limit: RETAINED_READ_KEYS_MAX, ..RangeQuery::of(owner_keys()) };
-        let mut round = Round::default();
+        let mut round = CollectorRound::default();
 
         while self.store.may_collect_garbage() {
             let started = Instant::now();
@@ -123,7 +119,7 @@ impl Service {
     async fn find_unnamed_trees(
         &self,
         entries: Vec<Entry>,
-        round: &mut Round,
+        round: &mut CollectorRound,
     ) -> Result<Vec<OwnerRecord>, ServiceError> {
         let mut unnamed = Vec::new();
         let mut owners = Vec::new();
@@ -177,7 +173,11 @@ impl Service {
     }
 
     /// Returns those owner records whose trees are dead, and adds them to the backlog.
-    async fn find_dead_trees(&self, unnamed: Vec<OwnerRecord>, round: &mut Round) -> Vec<Entry> {
+    async fn find_dead_trees(
+        &self,
+        unnamed: Vec<OwnerRecord>,
+        round: &mut CollectorRound,
+    ) -> Vec<Entry> {
         let checks = stream::iter(unnamed)
             .map(|owner: OwnerRecord| async {
                 self.is_dead(&owner).await.map(|is_dead| (owner.entry, is_dead))
@@ -199,7 +199,7 @@ impl Service {
     }
 
     /// Deletes several trees concurrently, and removes them from the backlog.
-    async fn delete_trees(&self, owners: Vec<Entry>, round: &mut Round) {
+    async fn delete_trees(&self, owners: Vec<Entry>, round: &mut CollectorRound) {
         let mut deletions = stream::iter(owners)
             .map(|owner| self.delete_tree(owner))
             .buffer_unordered(COLLECTED_TREES_MAX);

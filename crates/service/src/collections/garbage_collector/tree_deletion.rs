@@ -1,9 +1,5 @@
 //! Deletes the entries of a tree that the garbage collector has found to be dead.
 //!
-//! A large collection keeps its elements in a tree of hidden entries, which are called *parts*. The
-//! value under the collection's key is its *head*, which names the tree by a random ID. The tree's
-//! *owner record* contains the key of that head.
-//!
 //! A rename can race with the collector, but it rewrites the owner record. Every delete is
 //! therefore conditional on that record's revision. The head's revision is not a condition, because
 //! its key may already hold a new, busy collection. The owner record is deleted last and nothing
@@ -21,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::dead_trees::tree_of;
 use crate::{Service, ServiceError, limits::COLLECTED_PARTS_MAX, service::BatchWriteOutcome};
 
-pub(in crate::collections) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
+pub(super) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
 
 #[derive(PartialEq, Eq)]
 enum Deletion {

@@ -1,50 +1,53 @@
 //! The directories that list a stream's consumer groups, and each group's consumers.
-//!
-//! Each group, consumer and directory is a hidden entry called a *record*. The stream is the
-//! *parent* of its groups, and a group is the parent of its consumers. A *directory* is a sorted
-//! table of the record IDs of one parent's children. A child's ID is a hash of its parent's ID and
-//! its name, so a lookup by name needs no directory.
 
-use super::{sorted_table::SortedTable, storage::StreamGroups};
+use super::{sorted_table::SortedTable, storage::GroupStorage};
 use crate::{ServiceError, ViewError, collections::part_keys::hash, limits::GROUP_NAME_BYTES_MAX};
 
-/// The ID that stands for the stream as the parent of all groups.
-pub(in crate::collections) const STREAM: u128 = 0;
+/// A sorted table of the record IDs of one parent's children. The stream is the parent of its
+/// groups, and a group is the parent of its consumers.
+///
+/// A child's ID is a hash of its parent's ID and its name, so a lookup by name reads no directory.
+#[derive(Clone, Copy)]
+pub(super) struct Directory {
+    /// The record ID of a group, or 0 for the stream.
+    parent: u128,
+}
 
-impl StreamGroups<'_> {
-    pub(in crate::collections) fn all_children(
-        &mut self,
-        parent: u128,
-    ) -> Result<Vec<u128>, ViewError> {
-        self.children(parent, u128::MIN, u64::MAX)
+impl Directory {
+    pub(super) const GROUPS: Self = Self { parent: 0 };
+
+    pub(super) const fn of_consumers(group_id: u128) -> Self {
+        Self { parent: group_id }
     }
 
-    /// Returns up to `count` record IDs of a parent's children, starting at the ID `from`.
-    pub(in crate::collections) fn children(
-        &mut self,
-        parent: u128,
+    pub(super) fn child_id(self, name: &[u8]) -> u128 {
+        hash(&[&self.parent.to_be_bytes()[..], name].concat())
+    }
+
+    pub(super) fn len(self, storage: &mut GroupStorage<'_>) -> Result<u64, ViewError> {
+        Ok(self.read(storage)?.len())
+    }
+
+    pub(super) fn all_ids(self, storage: &mut GroupStorage<'_>) -> Result<Vec<u128>, ViewError> {
+        self.ids(storage, u128::MIN, u64::MAX)
+    }
+
+    /// Returns up to `count` record IDs in ascending order, starting at the ID `from`.
+    pub(super) fn ids(
+        self,
+        storage: &mut GroupStorage<'_>,
         from: u128,
         count: u64,
     ) -> Result<Vec<u128>, ViewError> {
-        let mut directory = self.directory(parent)?;
-        let rows = self.table(&mut directory).rows_from(from, count)?;
+        let mut table = self.read(storage)?;
+        let rows = table.open(storage).rows_from(from, count)?;
         Ok(rows.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// A parent without children has no directory record, and gets an empty table.
-    pub(in crate::collections) fn directory(
-        &mut self,
-        parent: u128,
-    ) -> Result<SortedTable, ViewError> {
-        let directory =
-            self.read_record(directory_id(parent), |record| SortedTable::decode(record, record))?;
-        Ok(directory.unwrap_or_default())
-    }
-
-    /// Adds a child to its parent's directory, and returns its ID. The caller must write its record.
-    pub(in crate::collections) fn add_child(
-        &mut self,
-        parent: u128,
+    /// Adds a child, and returns its ID. The caller must write its record.
+    pub(super) fn add(
+        self,
+        storage: &mut GroupStorage<'_>,
         name: &[u8],
     ) -> Result<u128, ViewError> {
         if name.len() > GROUP_NAME_BYTES_MAX {
@@ -54,39 +57,38 @@ impl StreamGroups<'_> {
             return Err(ServiceError::InvalidCollection { reason, item: None }.into());
         }
 
-        let id = child_id(parent, name);
-        let mut directory = self.directory(parent)?;
-        self.table(&mut directory).insert(id, &[])?;
-        self.save_directory(parent, &directory)?;
+        let id = self.child_id(name);
+        let mut table = self.read(storage)?;
+        table.open(storage).insert(id, &[])?;
+        self.save(storage, &table)?;
         Ok(id)
     }
 
-    /// Removes a child from its parent's directory, and deletes its record.
-    pub(in crate::collections) fn remove_child(
-        &mut self,
-        parent: u128,
-        id: u128,
-    ) -> Result<(), ViewError> {
-        let mut directory = self.directory(parent)?;
-        self.table(&mut directory).remove(id)?;
-        self.save_directory(parent, &directory)?;
-        self.delete_record(id)
+    /// Removes a child, and deletes its record.
+    pub(super) fn remove(self, storage: &mut GroupStorage<'_>, id: u128) -> Result<(), ViewError> {
+        let mut table = self.read(storage)?;
+        table.open(storage).remove(id)?;
+        self.save(storage, &table)?;
+        storage.delete_record(id)
     }
 
-    fn save_directory(&mut self, parent: u128, directory: &SortedTable) -> Result<(), ViewError> {
-        if directory.length == 0 {
-            return self.delete_record(directory_id(parent));
+    /// A parent without children has no directory record, and gets an empty table.
+    fn read(self, storage: &mut GroupStorage<'_>) -> Result<SortedTable, ViewError> {
+        let table =
+            storage.read_record(self.record_id(), |record| SortedTable::decode(record, record))?;
+        Ok(table.unwrap_or_default())
+    }
+
+    fn save(self, storage: &mut GroupStorage<'_>, table: &SortedTable) -> Result<(), ViewError> {
+        if table.len() == 0 {
+            return storage.delete_record(self.record_id());
         }
-        self.write_record(directory_id(parent), directory.encode(Vec::new()))
+        storage.write_record(self.record_id(), table.encode(Vec::new()))
     }
-}
 
-/// Returns the record ID of the directory of a parent's children. The parent's own record already
-/// has the parent's ID, so the directory uses the bitwise complement of that ID.
-const fn directory_id(parent: u128) -> u128 {
-    !parent
-}
-
-pub(in crate::collections) fn child_id(parent: u128, name: &[u8]) -> u128 {
-    hash(&[&parent.to_be_bytes()[..], name].concat())
+    /// The parent's own record already has the parent's ID, so the directory uses the bitwise
+    /// complement of that ID.
+    const fn record_id(self) -> u128 {
+        !self.parent
+    }
 }

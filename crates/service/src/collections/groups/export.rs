@@ -1,7 +1,5 @@
-//! Converts the consumer groups of a stream to records, for exports and `COPY`.
-//!
-//! An export starts with one record of the stream's counters. Each group then passes through three
-//! *stages*: the group's own record, its consumers, and its pending entries.
+//! Converts the consumer groups of a stream to `GroupRecord`s, for exports and `COPY`.
+//! `export_cursor.rs` describes the stages of an export.
 //!
 //! A group's position is read before its pending entries, which are read in the order of their IDs.
 //! An export of a busy stream can therefore cause a redelivery, but it cannot skip an entry.
@@ -9,10 +7,9 @@
 use kvstore_types::{GroupRecord, escape};
 
 use super::{
-    ConsumerGroup,
-    directory::STREAM,
+    ConsumerGroup, StreamGroups,
+    directory::Directory,
     export_cursor::{CONSUMERS, COUNTERS, GROUP, GroupCursor},
-    storage::StreamGroups,
 };
 use crate::{
     ViewError,
@@ -48,16 +45,17 @@ impl StreamGroups<'_> {
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<GroupCursor>, ViewError> {
         if cursor.stage == COUNTERS {
-            let StreamCounters { entries_added, max_deleted_id } = self.stream.counters();
+            let StreamCounters { entries_added, max_deleted_id } = self.storage.counters();
             let max_deleted_entry_id = format_stream_id(max_deleted_id);
             records.push(GroupRecord::Stream { entries_added, max_deleted_entry_id });
             return Ok(Some(GroupCursor::start_of(0, GROUP)));
         }
 
         // Find the cursor's group, or the next group if the cursor's group does not exist.
-        // `children(parent, from, count)` lists IDs in order, and `STREAM` is the parent of groups.
-        let Some(id) = self.children(STREAM, cursor.group, 1)?.pop() else { return Ok(None) };
-        let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
+        let Some(id) = Directory::GROUPS.ids(&mut self.storage, cursor.group, 1)?.pop() else {
+            return Ok(None);
+        };
+        let mut group = self.read_group(id)?.ok_or_else(|| self.storage.inconsistency())?;
 
         let starts_group = id != cursor.group || cursor.stage == GROUP;
         if starts_group {
@@ -90,10 +88,10 @@ impl StreamGroups<'_> {
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<u128>, ViewError> {
         let group_name = to_text(&group.name);
-        let ids = self.children(group.id, from, wanted)?;
+        let ids = group.consumers().ids(&mut self.storage, from, wanted)?;
 
         for id in &ids {
-            let consumer = self.read_consumer(*id)?.ok_or_else(|| self.inconsistency())?;
+            let consumer = self.read_consumer(*id)?.ok_or_else(|| self.storage.inconsistency())?;
             records.push(GroupRecord::Consumer {
                 group: group_name.clone(),
                 name: to_text(&consumer.name),

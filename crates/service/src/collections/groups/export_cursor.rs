@@ -8,19 +8,19 @@
 use std::fmt;
 
 // The stages of an export. Their numbers appear in cursors.
-pub(in crate::collections) const COUNTERS: u128 = 0;
-pub(in crate::collections) const GROUP: u128 = 1;
-pub(in crate::collections) const CONSUMERS: u128 = 2;
+pub(super) const COUNTERS: u128 = 0;
+pub(super) const GROUP: u128 = 1;
+pub(super) const CONSUMERS: u128 = 2;
 const PENDING: u128 = 3;
 
 /// The position of the next record.
 #[derive(Clone, Copy)]
 pub(in crate::collections) struct GroupCursor {
     /// The record ID of the group, which is a hash of its name.
-    pub(in crate::collections) group: u128,
-    pub(in crate::collections) stage: u128,
+    pub(super) group: u128,
+    pub(super) stage: u128,
     /// The lowest ID of a consumer or pending entry that the stage has yet to export.
-    pub(in crate::collections) from: u128,
+    pub(super) from: u128,
 }
 
 impl GroupCursor {
@@ -36,12 +36,12 @@ impl GroupCursor {
         })
     }
 
-    pub(in crate::collections) const fn start_of(group: u128, stage: u128) -> Self {
+    pub(super) const fn start_of(group: u128, stage: u128) -> Self {
         Self { group, stage, from: 0 }
     }
 
     /// Returns the cursor that follows a consumer or a pending entry.
-    pub(in crate::collections) const fn after(self, id: u128) -> Option<Self> {
+    pub(super) const fn after(self, id: u128) -> Option<Self> {
         match id.checked_add(1) {
             Some(from) => Some(Self { from, ..self }),
             None => self.next_stage(),
@@ -49,7 +49,7 @@ impl GroupCursor {
     }
 
     /// Returns the cursor that follows all consumers or all pending entries of the group.
-    pub(in crate::collections) const fn next_stage(self) -> Option<Self> {
+    pub(super) const fn next_stage(self) -> Option<Self> {
         if self.stage == CONSUMERS {
             return Some(Self::start_of(self.group, PENDING));
         }

@@ -3,7 +3,7 @@
 
 use kvstore_types::{GroupRecord, escape};
 
-use super::{ConsumerGroup, storage::StreamGroups};
+use super::{ConsumerGroup, StreamGroups};
 use crate::{
     ServiceError, ViewError,
     collections::{
@@ -24,10 +24,9 @@ impl StreamGroups<'_> {
     fn import_record(&mut self, record: &GroupRecord) -> Result<(), ViewError> {
         match record {
             GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
-                let entries_added = self.stream.len().max(*entries_added);
+                let entries_added = self.storage.stream_length().max(*entries_added);
                 let max_deleted_id = parse_id(max_deleted_entry_id)?;
-                self.head()?.counters = StreamCounters { entries_added, max_deleted_id };
-                Ok(())
+                self.storage.store_counters(StreamCounters { entries_added, max_deleted_id })
             }
             GroupRecord::Group { name, last_delivered_id, entries_read } => {
                 let mut group = self.group_or_new(&escape::to_bytes(name))?;

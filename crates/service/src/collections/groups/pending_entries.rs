@@ -5,14 +5,12 @@
 //! number of deliveries. Its ID also appears in the table of the consumer that owns it. A method
 //! that changes a group or a consumer that was passed to it leaves saving it to the caller.
 
-#![allow(clippy::missing_errors_doc, reason = "every method fails as `ViewError` describes")]
-
 use kvstore_types::{
     DecodeError,
     encoding::{Reader as _, Writer as _},
 };
 
-use super::{Consumer, ConsumerGroup, storage::StreamGroups};
+use super::{Consumer, ConsumerGroup, StreamGroups};
 use crate::{ViewError, limits::GROUP_RECORDS_MAX};
 
 /// The largest value of a row: the owner's 16-byte ID and two varints of up to 10 bytes each.
@@ -48,13 +46,15 @@ impl StreamGroups<'_> {
     ) -> Result<Vec<PendingEntry>, ViewError> {
         let count = count.min(GROUP_RECORDS_MAX as u64);
         let Some(consumer) = consumer else {
-            let rows = self.table(&mut group.pending).rows_from(from, count)?;
+            let rows = group.pending.open(&mut self.storage).rows_from(from, count)?;
             return rows.iter().map(|(id, value)| self.decode_pending(*id, value)).collect();
         };
 
-        let rows = self.table(&mut consumer.pending).rows_from(from, count)?;
+        let rows = consumer.pending.open(&mut self.storage).rows_from(from, count)?;
         rows.iter()
-            .map(|(id, _)| self.find_pending(group, *id)?.ok_or_else(|| self.inconsistency()))
+            .map(|(id, _)| {
+                self.find_pending(group, *id)?.ok_or_else(|| self.storage.inconsistency())
+            })
             .collect()
     }
 
@@ -72,11 +72,11 @@ impl StreamGroups<'_> {
         group: &mut ConsumerGroup,
         rank: u64,
     ) -> Result<Option<u128>, ViewError> {
-        Ok(self.table(&mut group.pending).rows(rank..rank + 1)?.pop().map(|(id, _)| id))
+        Ok(group.pending.open(&mut self.storage).rows(rank..rank + 1)?.pop().map(|(id, _)| id))
     }
 
     pub fn owner(&mut self, entry: &PendingEntry) -> Result<Consumer, ViewError> {
-        self.read_consumer(entry.owner)?.ok_or_else(|| self.inconsistency())
+        self.read_consumer(entry.owner)?.ok_or_else(|| self.storage.inconsistency())
     }
 
     /// Makes an entry pending for a consumer, and takes it from its previous owner.
@@ -91,12 +91,12 @@ impl StreamGroups<'_> {
         value.put_varint(delivery_time);
         value.put_varint(deliveries);
 
-        if let Some(previous) = self.table(&mut group.pending).insert(id, &value)? {
+        if let Some(previous) = group.pending.open(&mut self.storage).insert(id, &value)? {
             self.take_from_owner(&self.decode_pending(id, &previous)?, Some(consumer))?;
         }
 
         // A consumer's table needs only the IDs, so its rows have empty values.
-        self.table(&mut consumer.pending).insert(id, &[]).map(drop)
+        consumer.pending.open(&mut self.storage).insert(id, &[]).map(drop)
     }
 
     /// Removes a pending entry, and returns whether it existed. If the caller is going to save a
@@ -106,7 +106,7 @@ impl StreamGroups<'_> {
         (group, consumer): (&mut ConsumerGroup, Option<&mut Consumer>),
         id: u128,
     ) -> Result<bool, ViewError> {
-        let Some(previous) = self.table(&mut group.pending).remove(id)? else {
+        let Some(previous) = group.pending.open(&mut self.storage).remove(id)? else {
             return Ok(false);
         };
         self.take_from_owner(&self.decode_pending(id, &previous)?, consumer)?;
@@ -121,15 +121,15 @@ impl StreamGroups<'_> {
         loaded: Option<&mut Consumer>,
     ) -> Result<(), ViewError> {
         if let Some(owner) = loaded.filter(|consumer| consumer.id == entry.owner) {
-            return self.table(&mut owner.pending).remove(entry.id).map(drop);
+            return owner.pending.open(&mut self.storage).remove(entry.id).map(drop);
         }
 
         let mut owner = self.owner(entry)?;
-        self.table(&mut owner.pending).remove(entry.id)?;
+        owner.pending.open(&mut self.storage).remove(entry.id)?;
         self.save_consumer(&owner)
     }
 
     fn decode_pending(&self, id: u128, value: &[u8]) -> Result<PendingEntry, ViewError> {
-        PendingEntry::decode(id, value).map_err(|_| self.inconsistency())
+        PendingEntry::decode(id, value).map_err(|_| self.storage.inconsistency())
     }
 }

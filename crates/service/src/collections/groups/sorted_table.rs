@@ -1,12 +1,9 @@
 //! A *sorted table* is a B+tree of rows that belongs to a stream's consumer groups, such as a
-//! group's pending entries. Its root page is stored inside a *record*, which is a hidden entry, so
-//! a short table needs no further entry.
+//! group's pending entries. Its root page is stored inside a record, so a short table needs no
+//! further part. Each row is one cell of a leaf: the 16-byte big-endian key, followed by the value.
 //!
-//! Each row is one *cell* of a leaf page: the 16-byte big-endian key, followed by the value. A
-//! row's *rank* is its position in key order, counted from 0.
-//!
-//! To change a table, read its record, edit the table through `StreamGroups::table`, write the
-//! record with the new root page, and finally save the stream.
+//! To change a table, read its record, edit the table through `SortedTable::open`, write the record
+//! with the new root page, and finally save the stream.
 
 use std::ops::Range;
 
@@ -16,7 +13,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use super::storage::StreamGroups;
+use super::storage::GroupStorage;
 use crate::{
     ViewError,
     collections::{
@@ -36,17 +33,28 @@ const PAGE_BYTES_MIN: usize = 160;
 
 /// Maps 128-bit keys to short values.
 #[derive(Debug, Default)]
-pub(in crate::collections) struct SortedTable {
-    pub(in crate::collections) length: u64,
+pub(super) struct SortedTable {
+    length: u64,
     root: Bytes,
     /// The decoded form of `root`, once it has been needed.
     checked_root: Option<TreePage>,
 }
 
 impl SortedTable {
+    pub(super) const fn len(&self) -> u64 {
+        self.length
+    }
+
+    pub(super) const fn open<'t, 'a>(
+        &'t mut self,
+        storage: &'t mut GroupStorage<'a>,
+    ) -> OpenTable<'t, 'a> {
+        OpenTable { storage, table: self }
+    }
+
     /// Appends the number of rows and the root page. The page has no length prefix, so the table
     /// must be the last field of its record.
-    pub(in crate::collections) fn encode(&self, mut record: Vec<u8>) -> Bytes {
+    pub(super) fn encode(&self, mut record: Vec<u8>) -> Bytes {
         record.reserve_exact(self.root.len() + VARINT_BYTES_MAX);
         record.put_varint(self.length);
         record.extend_from_slice(&self.root);
@@ -54,31 +62,19 @@ impl SortedTable {
     }
 
     /// Decodes the table in `rest`, which must be the unread end of `record`.
-    pub(in crate::collections) fn decode(
-        record: &Bytes,
-        mut rest: &[u8],
-    ) -> Result<Self, DecodeError> {
+    pub(super) fn decode(record: &Bytes, mut rest: &[u8]) -> Result<Self, DecodeError> {
         Ok(Self { length: rest.take_varint()?, root: record.slice_ref(rest), checked_root: None })
     }
 }
 
-impl<'a> StreamGroups<'a> {
-    pub(in crate::collections) fn table<'t>(
-        &'t mut self,
-        table: &'t mut SortedTable,
-    ) -> OpenTable<'t, 'a> {
-        OpenTable { groups: self, table }
-    }
-}
-
-pub(in crate::collections) struct OpenTable<'t, 'a> {
-    groups: &'t mut StreamGroups<'a>,
+pub(super) struct OpenTable<'t, 'a> {
+    storage: &'t mut GroupStorage<'a>,
     table: &'t mut SortedTable,
 }
 
 impl OpenTable<'_, '_> {
     /// Returns up to `count` rows whose keys are at least `key`.
-    pub(in crate::collections) fn rows_from(
+    pub(super) fn rows_from(
         &mut self,
         key: u128,
         count: u64,
@@ -87,10 +83,7 @@ impl OpenTable<'_, '_> {
         self.rows(start..start.saturating_add(count))
     }
 
-    pub(in crate::collections) fn rows(
-        &mut self,
-        ranks: Range<u64>,
-    ) -> Result<Vec<(u128, Bytes)>, ViewError> {
+    pub(super) fn rows(&mut self, ranks: Range<u64>) -> Result<Vec<(u128, Bytes)>, ViewError> {
         let mut ranks = ranks.start..ranks.end.min(self.table.length);
         let mut rows = Vec::new();
 
@@ -108,11 +101,7 @@ impl OpenTable<'_, '_> {
     }
 
     /// Stores a row, and returns its previous value.
-    pub(in crate::collections) fn insert(
-        &mut self,
-        key: u128,
-        value: &[u8],
-    ) -> Result<Option<Bytes>, ViewError> {
+    pub(super) fn insert(&mut self, key: u128, value: &[u8]) -> Result<Option<Bytes>, ViewError> {
         let (rank, previous) = self.find(key)?;
         let replaced = if previous.is_some() { rank..rank + 1 } else { rank..rank };
 
@@ -122,7 +111,7 @@ impl OpenTable<'_, '_> {
     }
 
     /// Removes a row, and returns its value.
-    pub(in crate::collections) fn remove(&mut self, key: u128) -> Result<Option<Bytes>, ViewError> {
+    pub(super) fn remove(&mut self, key: u128) -> Result<Option<Bytes>, ViewError> {
         let (rank, previous) = self.find(key)?;
         if previous.is_some() {
             self.splice(rank..rank + 1, None)?;
@@ -139,14 +128,13 @@ impl OpenTable<'_, '_> {
         }
     }
 
-    pub(in crate::collections) fn clear(&mut self) -> Result<(), ViewError> {
+    pub(super) fn clear(&mut self) -> Result<(), ViewError> {
         self.splice(0..self.table.length, None)
     }
 
     fn splice(&mut self, ranks: Range<u64>, cell: Option<&[u8]>) -> Result<(), ViewError> {
-        // `head` is called for its side effect of marking the stream as changed, which is needed
-        // even if the splice only touches the root page in a record.
-        self.groups.head()?;
+        // The stream changes even if the splice only touches the root page in a record.
+        self.storage.mark_changed()?;
 
         let mut tree = self.tree();
         tree.splice(self, ranks, cell)?;
@@ -155,7 +143,7 @@ impl OpenTable<'_, '_> {
     }
 
     fn tree(&self) -> CountedTree {
-        let page_bytes = self.groups.view.collections().page_bytes.max(PAGE_BYTES_MIN);
+        let page_bytes = self.storage.page_bytes().max(PAGE_BYTES_MIN);
         CountedTree { key_bytes: KEY_BYTES, page_bytes, length: self.table.length }
     }
 }
@@ -165,9 +153,7 @@ impl PageStore for OpenTable<'_, '_> {
 
     fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
         if number != ROOT_PAGE {
-            let head = self.groups.stream.head.groups.ok_or_else(|| self.inconsistency())?;
-            let stream = &self.groups.stream.key;
-            return self.groups.view.read_page(stream, head.tree, number, KEY_BYTES);
+            return self.storage.read_page(number, KEY_BYTES);
         }
 
         if self.table.checked_root.is_none() {
@@ -183,24 +169,18 @@ impl PageStore for OpenTable<'_, '_> {
             return Ok(());
         }
 
-        let tree = self.groups.head()?.tree;
-        self.groups.view.write_page(tree, number, page)
+        self.storage.write_page(number, page)
     }
 
     fn allocate(&mut self) -> Result<u64, ViewError> {
-        let last_part = self.groups.head()?.last_part;
-        let part = last_part.checked_add(1).ok_or_else(|| self.inconsistency())?;
-        self.groups.head()?.last_part = part;
-        Ok(part)
+        self.storage.allocate_page()
     }
 
     fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
-        if let Some(head) = self.groups.stream.head.groups {
-            self.groups.view.prefetch_parts(head.tree, pages);
-        }
+        self.storage.prefetch_pages(pages);
     }
 
     fn inconsistency(&self) -> ViewError {
-        self.groups.inconsistency()
+        self.storage.inconsistency()
     }
 }

@@ -1,97 +1,187 @@
-//! The storage for a stream's consumer groups. A *record* is a hidden entry with a 128-bit ID,
-//! which holds a group, a consumer or a directory. A record can contain a table
-//! (`sorted_table.rs`).
-//!
-//! All records and pages of a stream's groups share one tree ID and one counter of page numbers.
-//! Both are kept in the stream's *head*, which is the value under its key.
+//! Stores the records and pages of a stream's consumer groups. They all share one tree ID and one
+//! counter of page numbers, which are kept in the stream's head.
 
 use bytes::Bytes;
+use kvstore_storage::Reservation;
 use kvstore_types::DecodeError;
 
 use crate::{
-    TransactionView, ViewError,
+    ServiceError, TransactionView, ViewError,
     collections::{
-        collection::{Collection, new_tree},
         head::{GroupsHead, StreamCounters},
+        owner_records::new_tree,
+        page::TreePage,
+        ranked_elements::RankedElements,
     },
 };
 
-/// The consumer groups of a stream. After a change, the stream must be saved.
-pub struct StreamGroups<'a> {
-    pub(in crate::collections) stream: &'a mut Collection,
-    pub(in crate::collections) view: &'a mut TransactionView,
+/// The consumer groups' share of the head of an open collection.
+#[derive(Debug)]
+pub(in crate::collections) struct GroupsState {
+    /// `None` unless the collection is a stream that has had a group.
+    head: Option<GroupsHead>,
+    is_changed: bool,
 }
 
-impl Collection {
-    pub const fn groups<'a>(&'a mut self, view: &'a mut TransactionView) -> StreamGroups<'a> {
-        StreamGroups { stream: self, view }
+impl GroupsState {
+    pub(in crate::collections) const fn new(head: Option<GroupsHead>) -> Self {
+        Self { head, is_changed: false }
     }
 
-    #[must_use]
-    pub fn group_count(&self) -> u64 {
-        self.head.groups.map_or(0, |groups| groups.count)
+    pub(in crate::collections) const fn head(&self) -> Option<GroupsHead> {
+        self.head
     }
 
-    /// Returns the counters of a stream. They are stored only once the stream has had a group, so
-    /// that earlier versions can read any other stream. They therefore ignore the entries that
-    /// were removed before then.
-    #[must_use]
-    pub fn counters(&self) -> StreamCounters {
-        let initial = StreamCounters { entries_added: self.len(), max_deleted_id: 0 };
-        self.head.groups.map_or(initial, |groups| groups.counters)
+    pub(in crate::collections) const fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    pub(in crate::collections) fn count(&self) -> u64 {
+        self.head.map_or(0, |head| head.count)
+    }
+
+    pub(in crate::collections) fn counters(&self, stream_length: u64) -> StreamCounters {
+        let initial = StreamCounters { entries_added: stream_length, max_deleted_id: 0 };
+        self.head.map_or(initial, |head| head.counters)
     }
 
     /// Does nothing unless the stream has had a group.
-    pub const fn set_counters(&mut self, counters: StreamCounters) {
-        if let Some(groups) = &mut self.head.groups {
-            groups.counters = counters;
+    pub(in crate::collections) const fn set_counters(&mut self, counters: StreamCounters) {
+        if let Some(head) = &mut self.head {
+            head.counters = counters;
             self.is_changed = true;
+        }
+    }
+
+    /// Counts an entry that is being added to the stream, which already makes the stream changed.
+    pub(in crate::collections) const fn count_added_entry(&mut self) {
+        if let Some(head) = &mut self.head {
+            head.counters.entries_added = head.counters.entries_added.saturating_add(1);
         }
     }
 }
 
-impl StreamGroups<'_> {
-    /// Returns the groups' part of the head for a change, and creates it if necessary.
-    pub(in crate::collections) fn head(&mut self) -> Result<&mut GroupsHead, ViewError> {
-        let head = match self.stream.head.groups {
-            Some(head) => head,
-            None => GroupsHead {
-                tree: new_tree(self.view, &self.stream.key)?,
-                count: 0,
-                last_part: 0,
-                counters: self.stream.counters(),
-            },
-        };
+/// The parts of one stream's consumer groups within a transaction.
+pub(super) struct GroupStorage<'a> {
+    view: &'a mut TransactionView,
+    stream: &'a RankedElements,
+    state: &'a mut GroupsState,
+}
 
-        self.stream.is_changed = true;
-        Ok(self.stream.head.groups.insert(head))
+impl<'a> GroupStorage<'a> {
+    pub(super) const fn new(
+        view: &'a mut TransactionView,
+        stream: &'a RankedElements,
+        state: &'a mut GroupsState,
+    ) -> Self {
+        Self { view, stream, state }
     }
 
-    pub(in crate::collections) fn read_record<T>(
+    pub(super) fn group_count(&self) -> u64 {
+        self.state.count()
+    }
+
+    pub(super) fn set_group_count(&mut self, count: u64) -> Result<(), ViewError> {
+        self.changed_head()?.count = count;
+        Ok(())
+    }
+
+    pub(super) fn stream_length(&self) -> u64 {
+        self.stream.len()
+    }
+
+    pub(super) fn counters(&self) -> StreamCounters {
+        self.state.counters(self.stream.len())
+    }
+
+    /// Stores the counters, even if the stream has never had a group.
+    pub(super) fn store_counters(&mut self, counters: StreamCounters) -> Result<(), ViewError> {
+        self.changed_head()?.counters = counters;
+        Ok(())
+    }
+
+    /// Makes sure that the stream's head is rewritten when the stream is saved.
+    pub(super) fn mark_changed(&mut self) -> Result<(), ViewError> {
+        self.changed_head().map(drop)
+    }
+
+    pub(super) fn read_record<T>(
         &mut self,
         id: u128,
         decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, ViewError> {
-        let Some(head) = self.stream.head.groups else { return Ok(None) };
+        let Some(head) = self.state.head else { return Ok(None) };
         let record = self.view.read_part(&head.tree.index_key(id))?;
         record.as_ref().map(decode).transpose().map_err(|_| self.inconsistency())
     }
 
-    pub(in crate::collections) fn write_record(
-        &mut self,
-        id: u128,
-        record: Bytes,
-    ) -> Result<(), ViewError> {
-        let key = self.head()?.tree.index_key(id);
+    pub(super) fn write_record(&mut self, id: u128, record: Bytes) -> Result<(), ViewError> {
+        let key = self.changed_head()?.tree.index_key(id);
         self.view.put_part(&key, record)
     }
 
-    pub(in crate::collections) fn delete_record(&mut self, id: u128) -> Result<(), ViewError> {
-        let key = self.head()?.tree.index_key(id);
+    pub(super) fn delete_record(&mut self, id: u128) -> Result<(), ViewError> {
+        let key = self.changed_head()?.tree.index_key(id);
         self.view.delete_part(&key)
     }
 
-    pub(in crate::collections) fn inconsistency(&self) -> ViewError {
-        self.view.inconsistent_parts(&self.stream.key)
+    pub(super) fn page_bytes(&self) -> usize {
+        self.view.collections().page_bytes
+    }
+
+    pub(super) fn read_page(
+        &mut self,
+        number: u64,
+        key_bytes: usize,
+    ) -> Result<Option<TreePage>, ViewError> {
+        let head = self.state.head.ok_or_else(|| self.inconsistency())?;
+        self.view.read_page(self.stream.key(), head.tree, number, key_bytes)
+    }
+
+    pub(super) fn write_page(
+        &mut self,
+        number: u64,
+        page: Option<TreePage>,
+    ) -> Result<(), ViewError> {
+        let tree = self.changed_head()?.tree;
+        self.view.write_page(tree, number, page)
+    }
+
+    /// Returns a page number that has never been used.
+    pub(super) fn allocate_page(&mut self) -> Result<u64, ViewError> {
+        let last_part = self.changed_head()?.last_part;
+        let part = last_part.checked_add(1).ok_or_else(|| self.inconsistency())?;
+        self.changed_head()?.last_part = part;
+        Ok(part)
+    }
+
+    pub(super) fn prefetch_pages(&mut self, pages: impl Iterator<Item = u64>) {
+        if let Some(head) = self.state.head {
+            self.view.prefetch_parts(head.tree, pages);
+        }
+    }
+
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
+        self.view.reserve(bytes)
+    }
+
+    pub(super) fn inconsistency(&self) -> ViewError {
+        self.stream.inconsistency(self.view)
+    }
+
+    /// Returns the groups' share of the head for a change, and creates it if necessary.
+    fn changed_head(&mut self) -> Result<&mut GroupsHead, ViewError> {
+        let head = match self.state.head {
+            Some(head) => head,
+            None => GroupsHead {
+                tree: new_tree(self.view, self.stream.key())?,
+                count: 0,
+                last_part: 0,
+                counters: self.counters(),
+            },
+        };
+
+        self.state.is_changed = true;
+        Ok(self.state.head.insert(head))
     }
 }

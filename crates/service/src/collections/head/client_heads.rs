@@ -1,5 +1,4 @@
-//! Checks and parses the heads that clients store. A *head* is the value under a collection's key.
-//! A client may store a head that contains its elements (an *inline* head) in any JSON layout, for
+//! Checks and parses the inline heads that clients store. A client may use any JSON layout, for
 //! example with whitespace.
 
 use std::collections::HashSet;
@@ -55,7 +54,7 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
 
 /// Decodes an inline head in any layout. Returns its elements and the head's `last_key`, which is a
 /// stream's last ID, a set's insertion counter, or else 0.
-pub(in crate::collections) fn parse_inline(
+pub(super) fn parse_inline(
     kind: CollectionKind,
     bytes: &[u8],
 ) -> Result<(Vec<Element>, u128), String> {

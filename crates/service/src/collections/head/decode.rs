@@ -1,5 +1,4 @@
-//! Decodes a *head*, which is the JSON value under a collection's key. `head/mod.rs` shows the
-//! format.
+//! Decodes a head. `head/mod.rs` shows the format.
 //!
 //! Heads are decoded for every command, so the server's own layout is matched byte by byte. Each
 //! `take_` function removes its text from the front of `rest`, and returns `None` if that text is
@@ -9,8 +8,8 @@ use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
 use super::{
-    CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START, StreamCounters,
-    client_heads::parse_inline, reminder_state::ReminderState,
+    CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START, ReminderState,
+    StreamCounters, client_heads::parse_inline,
 };
 use crate::collections::{
     element::{DEFAULT_SEQUENCE, deadline::FieldDeadline, parse_stream_id},
@@ -20,7 +19,7 @@ use crate::collections::{
 
 impl CollectionHead {
     /// Decodes a head with the first of three parsers that applies. `decode_paged` and `split`
-    /// accept only the exact layout of `encode`. `parse_inline` is a slower JSON parser for an
+    /// accept only the exact layout of `encode.rs`. `parse_inline` is a slower JSON parser for an
     /// inline head that a client has stored in another layout, for example with whitespace.
     pub(in crate::collections) fn decode(
         kind: CollectionKind,
@@ -38,7 +37,7 @@ impl CollectionHead {
         Ok(Self { body, last_key, ..Self::EMPTY })
     }
 
-    /// Every version has written paged heads in the layout of [`Self::encode`].
+    /// Every version has written paged heads in the layout of `encode.rs`.
     fn decode_paged(kind: CollectionKind, mut json: &[u8]) -> Option<Self> {
         // The caller has already removed `PAGED_START`, so the tree ID has no prefix.
         let rest = &mut json;
@@ -50,8 +49,8 @@ impl CollectionHead {
         let last_part =
             take_number(rest, b",\"last_part\":").or_else(|| take_number(rest, b",\"parts\":"))?;
 
-        // `last_key` is the highest sort key so far: a stream's last ID, or the *insertion counter*
-        // that numbers the members of a set or a hash.
+        // `last_key` is the highest sort key so far: a stream's last ID, or the insertion counter of
+        // a set or a hash.
         let last_key = match kind {
             CollectionKind::Stream => {
                 let id = take_string(rest, b",\"last_id\":\"")?;
@@ -81,7 +80,7 @@ impl CollectionHead {
     }
 
     /// Finds the boundaries of an inline head's elements without decoding the elements. Returns
-    /// `None` unless the head has the layout of [`Self::encode`]. A caller that already has the
+    /// `None` unless the head has the layout of `encode.rs`. A caller that already has the
     /// elements of this head passes them as `cached_elements`, which saves the search.
     pub(in crate::collections) fn split(
         kind: CollectionKind,

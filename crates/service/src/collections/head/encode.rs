@@ -1,21 +1,25 @@
-//! Encodes a *head*, which is the JSON value under a collection's key. `head/mod.rs` shows the
-//! format.
+//! Encodes a head. `head/mod.rs` shows the format.
 
 use std::io::Write as _;
 
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
-use super::{
-    CollectionHead, GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START,
-    reminder_state::ReminderState,
-};
+use super::{GroupsHead, HeadBody, PAGED_START, PagedHead, REMINDER_START, ReminderState};
 use crate::collections::element::format_stream_id;
 
-impl CollectionHead {
+/// The fields of a [`CollectionHead`](super::CollectionHead), borrowed from an open collection.
+pub(in crate::collections) struct HeadFields<'a> {
+    pub(in crate::collections) body: &'a HeadBody,
+    pub(in crate::collections) last_key: u128,
+    pub(in crate::collections) groups: Option<GroupsHead>,
+    pub(in crate::collections) reminder: ReminderState,
+}
+
+impl HeadFields<'_> {
     pub(in crate::collections) fn encode(&self, kind: CollectionKind) -> Bytes {
         let mut out = Vec::with_capacity(if self.groups.is_some() { 256 } else { 160 });
-        match &self.body {
+        match self.body {
             HeadBody::Inline(elements) => {
                 put_number(&mut out, "{\"length\":", elements.len());
                 out.extend_from_slice(b",\"elements\":[");

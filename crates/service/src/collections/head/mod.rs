@@ -1,7 +1,6 @@
-//! The JSON form of a *head*, which is the value that is stored under a collection's key.
+//! The JSON form of a head.
 //!
-//! An *inline* head contains the elements, and a client may store one. A *paged* head names a tree
-//! of hidden entries (*parts*) that hold the elements, and only the server writes it. The head of a
+//! A client may store an inline head, whereas only the server writes a paged one. The head of a
 //! stream also has `last_id`.
 //!
 //! ```text
@@ -28,24 +27,21 @@
 
 pub(super) mod client_heads;
 mod decode;
-mod encode;
-pub(super) mod reminder_state;
+pub(super) mod encode;
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, MediaType};
 
-use self::reminder_state::ReminderState;
-use super::{inline::InlineElements, part_keys::TreeId};
+use super::{element::deadline::FieldDeadline, inline::InlineElements, part_keys::TreeId};
 
 pub(super) const PAGED_START: &str = "{\"tree\":\"";
 const REMINDER_START: &str = ",\"reminder\":";
 
 #[derive(Debug, Clone)]
-pub(super) struct CollectionHead {
+pub(crate) struct CollectionHead {
     pub(super) body: HeadBody,
     /// The highest sort key that has been assigned. For a stream, this is an ID. For a set or a
-    /// hash, this is an *insertion counter*, which numbers the members in the order of their
-    /// arrival. Lists and sorted sets do not use this field.
+    /// hash, this is an insertion counter. Lists and sorted sets do not use this field.
     pub(super) last_key: u128,
     pub(super) groups: Option<GroupsHead>,
     pub(super) reminder: ReminderState,
@@ -59,6 +55,17 @@ pub(super) struct GroupsHead {
     pub(super) count: u64,
     pub(super) last_part: u64,
     pub(super) counters: StreamCounters,
+}
+
+/// The state of a hash's [reminders](super::field_ttls::reminders), as far as its head knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReminderState {
+    /// The collection is not a hash with field TTLs.
+    Unused,
+    /// A reminder must be written when the hash is saved. This state is never stored.
+    Missing,
+    /// A reminder has been written for this time. No field has an earlier deadline.
+    Written(FieldDeadline),
 }
 
 /// The statistics from which the lag of a consumer group is computed.
@@ -99,34 +106,11 @@ pub fn has_field_ttls(media_type: Option<&MediaType>, bytes: &Bytes) -> bool {
 }
 
 impl CollectionHead {
-    pub(super) const EMPTY: Self = Self {
-        body: HeadBody::Inline(InlineElements::EMPTY),
-        last_key: 0,
-        groups: None,
-        reminder: ReminderState::Unused,
-    };
+    pub(super) const EMPTY: Self =
+        Self { body: HeadBody::EMPTY, last_key: 0, groups: None, reminder: ReminderState::Unused };
 
     pub(super) fn len(&self) -> u64 {
-        match &self.body {
-            HeadBody::Inline(elements) => elements.len() as u64,
-            HeadBody::Paged(paged) => paged.length,
-        }
-    }
-
-    /// Returns the sum of the elements' sizes, or `None` if an inline element is corrupt.
-    pub(super) fn element_bytes(&self, kind: CollectionKind) -> Option<u64> {
-        match &self.body {
-            HeadBody::Inline(elements) => {
-                (0..elements.len()).map(|index| Some(elements.get(kind, index)?.size(kind))).sum()
-            }
-            HeadBody::Paged(paged) => Some(paged.bytes),
-        }
-    }
-
-    /// Returns the size of a hash as a JSON object. The size of each element includes a comma, of
-    /// which the last one stands for the closing brace, so only the opening brace is missing.
-    pub(super) fn document_bytes(&self) -> Option<u64> {
-        Some(self.element_bytes(CollectionKind::Hash)?.saturating_add(1))
+        self.body.len()
     }
 
     pub(super) const fn uses_field_ttls(&self) -> bool {
@@ -140,6 +124,37 @@ impl CollectionHead {
     }
 
     pub(super) const fn paged(&self) -> Option<&PagedHead> {
-        if let HeadBody::Paged(paged) = &self.body { Some(paged) } else { None }
+        self.body.paged()
+    }
+}
+
+impl HeadBody {
+    pub(super) const EMPTY: Self = Self::Inline(InlineElements::EMPTY);
+
+    pub(super) fn len(&self) -> u64 {
+        match self {
+            Self::Inline(elements) => elements.len() as u64,
+            Self::Paged(paged) => paged.length,
+        }
+    }
+
+    /// Returns the sum of the elements' sizes, or `None` if an inline element is corrupt.
+    pub(super) fn element_bytes(&self, kind: CollectionKind) -> Option<u64> {
+        match self {
+            Self::Inline(elements) => {
+                (0..elements.len()).map(|index| Some(elements.get(kind, index)?.size(kind))).sum()
+            }
+            Self::Paged(paged) => Some(paged.bytes),
+        }
+    }
+
+    /// Returns the size of a hash as a JSON object. The size of each element includes a comma, of
+    /// which the last one stands for the closing brace, so only the opening brace is missing.
+    pub(super) fn document_bytes(&self) -> Option<u64> {
+        Some(self.element_bytes(CollectionKind::Hash)?.saturating_add(1))
+    }
+
+    pub(super) const fn paged(&self) -> Option<&PagedHead> {
+        if let Self::Paged(paged) = self { Some(paged) } else { None }
     }
 }

@@ -3,7 +3,7 @@
 //! `None` if the value is malformed.
 
 /// Skips a string or an array of strings.
-pub(in crate::collections) fn skip_element(json: &[u8]) -> Option<&[u8]> {
+pub(super) fn skip_element(json: &[u8]) -> Option<&[u8]> {
     let Some(mut rest) = json.strip_prefix(b"[") else { return skip_string(json) };
     loop {
         match skip_string(rest)? {
@@ -14,7 +14,7 @@ pub(in crate::collections) fn skip_element(json: &[u8]) -> Option<&[u8]> {
 }
 
 #[inline(always)]
-pub(in crate::collections) fn skip_string(json: &[u8]) -> Option<&[u8]> {
+pub(super) fn skip_string(json: &[u8]) -> Option<&[u8]> {
     let mut rest = json.strip_prefix(b"\"")?;
     loop {
         match rest.get(find_quote_or_escape(rest)?..)? {
@@ -27,7 +27,7 @@ pub(in crate::collections) fn skip_string(json: &[u8]) -> Option<&[u8]> {
 
 /// Tests eight bytes at once, because most strings are too short to repay a call of `memchr`.
 #[inline(always)]
-pub(in crate::collections) fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
+pub(super) fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
     if let Some(word) = text.first_chunk() {
         let word = u64::from_le_bytes(*word);
         let found = mark_byte(word, b'"') | mark_byte(word, b'\\');

@@ -1,15 +1,11 @@
 //! The elements of an inline collection, which stay in their JSON form. A command decodes only the
 //! elements that it uses, and a change copies the text of the others.
 //!
-//! A collection is *inline* if it is small enough to keep its elements in the value under its key
-//! (its *head*). For the list `["a","bc"]`, `text` is `"a","bc"` and `ends` is `[3, 8]`. An element
-//! of a sorted set is `["member","score"]`, and one of a hash is `["field","value"]`, with the
-//! deadline as a third string if the field has a TTL.
-//!
-//! A decoded `Element` has a *sort key*, the number by which its collection orders it, such as the
-//! score in a sorted set or the ID in a stream. A list has no sort keys.
+//! For the list `["a","bc"]`, `text` is `"a","bc"` and `ends` is `[3, 8]`. An element of a sorted
+//! set is `["member","score"]`, and one of a hash is `["field","value"]`, with the deadline as a
+//! third string if the field has a TTL.
 
-pub(super) mod json_skipping;
+mod json_skipping;
 mod search;
 
 use std::ops::Range;
@@ -23,7 +19,7 @@ use super::element::{Element, deadline::FieldDeadline, parse_score, score_key};
 const NO_SORT_KEY: u128 = 0;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct InlineElements {
+pub(crate) struct InlineElements {
     /// The elements without whitespace, separated by commas.
     text: Bytes,
     /// The offset at which each element ends.

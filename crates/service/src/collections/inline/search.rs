@@ -1,6 +1,5 @@
-//! Searches the elements of a small collection in their JSON text, without decoding them if
-//! possible. The text has the elements without whitespace, separated by commas, and `ends` has the
-//! offset at which each one ends.
+//! Searches the elements of an inline collection in their JSON text, without decoding them if
+//! possible.
 
 use kvstore_types::CollectionKind;
 

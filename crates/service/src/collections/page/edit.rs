@@ -1,8 +1,4 @@
 //! Builds changed copies of a tree page by copying bytes, without decoding its cells.
-//!
-//! A page is one byte with its level, followed by *cells* that each have a two-byte length. A leaf
-//! (level 0) has one cell for each element. An inner page has one cell for each child, with the
-//! child's lowest sort key, its page number and its number of elements.
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,9 +1,10 @@
 //! The stored form of a tree page. This file reads pages, and `page/edit.rs` changes them.
 //!
-//! A page consists of one byte with its level, followed by cells that each have a two-byte length.
-//! Every cell starts with a big-endian sort key, whose width is fixed for the tree. In a leaf
-//! (level 0), the rest of the cell is opaque. In an inner page, the sort key is the lowest one in a
-//! child, and it is followed by the child's page number and its number of elements.
+//! A page consists of one byte with its level, followed by *cells* that each have a two-byte
+//! length. Every cell starts with a big-endian sort key, whose width is fixed for the tree. A leaf
+//! (level 0) has one cell for each element, and the rest of that cell is opaque. An inner page has
+//! one cell for each child, with the child's lowest sort key, its page number and its number of
+//! elements.
 //!
 //! ```text
 //! page        level (1), then for each cell: length (2), cell
@@ -11,8 +12,8 @@
 //! inner cell  sort key, page number (6), element count (6)
 //! ```
 //!
-//! Lengths, page numbers and counts are little-endian. An element's *rank* is the number of
-//! elements that precede it in or below a page.
+//! Lengths, page numbers and counts are little-endian. The ranks in this module count from the
+//! first element in or below the page.
 
 mod decode;
 mod edit;

@@ -1,23 +1,21 @@
-//! Inserts and removes the elements of a paged collection. An edit changes only the copy of the
-//! collection's head in `PagedElements`, which the caller must store.
+//! Inserts, removes and moves the elements of a paged collection. A move gives an element another
+//! sort key, without rewriting its payload or changing the size of the collection.
 //!
-//! A *paged* collection keeps its elements in a tree, whose leaves have one *cell* for each
-//! element. An *overflow value* is a separate entry for a payload that is too large for a page. A
-//! *rank* is an element's position, from 0. The *index* of a set, sorted set or hash maps the hash
-//! of each member to its sort key.
+//! An edit changes only the copy of the collection's head in `PagedElements`, which the caller must
+//! store.
 
 use std::ops::Range;
 
 use super::{
     PagedElements,
-    leaf_cell::{LeafCell, put_overflow_reference, put_payload},
+    leaf_cell::{IN_PAGE, LeafCell, put_overflow_reference, put_payload},
 };
 use crate::{
     ViewError,
     collections::{
         element::{Element, has_members},
         part_keys::hash,
-        tree::{Direction, PageStore},
+        tree::{Direction, PageStore as _},
     },
     limits::PREFETCHED_PARTS_MAX,
 };
@@ -103,8 +101,8 @@ impl PagedElements<'_> {
         self.head.bytes = self.head.bytes.checked_sub(size).ok_or_else(|| self.inconsistency())?;
 
         if has_members(self.kind) {
-            let key = self.head.tree.index_key(self.member_hash(cell)?);
-            self.view.delete_part(&key)?;
+            let member_hash = self.member_hash(cell)?;
+            self.index().delete(member_hash)?;
         }
         Ok(())
     }
@@ -128,8 +126,7 @@ impl PagedElements<'_> {
             0
         };
         if is_indexed {
-            let key = self.head.tree.index_key(member_hash);
-            self.view.put_part(&key, cell.clone().into())?;
+            self.index().put(member_hash, cell.clone().into())?;
         }
 
         let size = element.size(self.kind);
@@ -163,6 +160,61 @@ impl PagedElements<'_> {
         }
 
         self.view.warm_cache(keys);
+        Ok(())
+    }
+
+    /// Gives a member that is stored in its page a new sort key. `from` is its current rank, and
+    /// `to` is its rank afterward.
+    pub(in crate::collections) fn move_member(
+        &mut self,
+        from: u64,
+        to: u64,
+        element: &Element,
+    ) -> Result<(), ViewError> {
+        let sort_key = self.encode_sort_key(element.sort_key);
+        let cell = [&sort_key[..], &[IN_PAGE], &element.payload].concat();
+
+        self.index().put(hash(&element.payload), sort_key.into())?;
+
+        let mut tree = self.tree();
+        if from == to {
+            return tree.splice(self, from..from + 1, Some(&cell));
+        }
+        tree.splice(self, from..from + 1, None)?;
+        tree.splice(self, to..to, Some(&cell))
+    }
+
+    /// Removes a cell from the tree but keeps its overflow value, for [`Self::put_cell`].
+    pub(in crate::collections) fn take_cell(&mut self, rank: u64) -> Result<LeafCell, ViewError> {
+        let cell = self.cell_at(rank)?;
+
+        let mut tree = self.tree();
+        tree.splice(self, rank..rank + 1, None)?;
+        self.head.length = tree.length;
+        Ok(cell)
+    }
+
+    /// Inserts the result of [`Self::take_cell`] with another sort key.
+    pub(in crate::collections) fn put_cell(
+        &mut self,
+        rank: u64,
+        sort_key: u128,
+        member_hash: u128,
+        cell: &LeafCell,
+    ) -> Result<(), ViewError> {
+        let mut bytes = self.encode_sort_key(sort_key);
+        self.index().put(member_hash, bytes.clone().into())?;
+
+        match *cell {
+            LeafCell::InPage(ref element) => put_payload(&mut bytes, &element.payload),
+            LeafCell::Overflow { part, size, .. } => {
+                put_overflow_reference(&mut bytes, member_hash, part, size)
+            }
+        }
+
+        let mut tree = self.tree();
+        tree.splice(self, rank..rank, Some(&bytes))?;
+        self.head.length = tree.length;
         Ok(())
     }
 }

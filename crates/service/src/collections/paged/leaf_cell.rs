@@ -22,8 +22,8 @@ use crate::{
     limits::PREFETCHED_PART_BYTES_MAX,
 };
 
-pub(in crate::collections) const IN_PAGE: u8 = 0;
-pub(in crate::collections) const IN_OVERFLOW: u8 = 1;
+pub(super) const IN_PAGE: u8 = 0;
+pub(super) const IN_OVERFLOW: u8 = 1;
 
 /// An element as its leaf stores it.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub(in crate::collections) enum LeafCell {
 impl LeafCell {
     /// Returns `None` if the cell is malformed.
     #[inline]
-    pub(in crate::collections) fn parse(kind: CollectionKind, mut cell: Bytes) -> Option<Self> {
+    pub(super) fn parse(kind: CollectionKind, mut cell: Bytes) -> Option<Self> {
         let (sort_key, mut rest) = cell.split_at_checked(sort_key_bytes(kind))?;
         let sort_key = decode_sort_key(sort_key);
 
@@ -75,7 +75,7 @@ impl LeafCell {
     }
 
     /// Returns the number of the overflow value, if there is one that is small enough to prefetch.
-    pub(in crate::collections) const fn prefetchable_part(&self) -> Option<u64> {
+    pub(super) const fn prefetchable_part(&self) -> Option<u64> {
         match self {
             Self::Overflow { part, size: ..=PREFETCHED_PART_BYTES_MAX, .. } => Some(*part),
             _ => None,
@@ -83,25 +83,20 @@ impl LeafCell {
     }
 }
 
-pub(in crate::collections) fn decode_sort_key(bytes: &[u8]) -> u128 {
+pub(super) fn decode_sort_key(bytes: &[u8]) -> u128 {
     bytes.iter().fold(0, |key, byte| key << 8 | u128::from(*byte))
 }
 
 /// Completes a cell whose payload is stored in the page.
 #[inline]
-pub(in crate::collections) fn put_payload(cell: &mut Vec<u8>, payload: &[u8]) {
+pub(super) fn put_payload(cell: &mut Vec<u8>, payload: &[u8]) {
     cell.reserve(1 + payload.len());
     cell.push(IN_PAGE);
     cell.extend_from_slice(payload);
 }
 
 /// Completes a cell whose payload is stored in the overflow value with the number `part`.
-pub(in crate::collections) fn put_overflow_reference(
-    cell: &mut Vec<u8>,
-    member_hash: u128,
-    part: u64,
-    size: u64,
-) {
+pub(super) fn put_overflow_reference(cell: &mut Vec<u8>, member_hash: u128, part: u64, size: u64) {
     cell.push(IN_OVERFLOW);
     cell.extend_from_slice(&member_hash.to_le_bytes());
     cell.put_varint(part);

@@ -1,33 +1,82 @@
-//! Lists one page of a large collection's *index* for a scan. The index has one hidden entry for
-//! each member, which maps the member's hash to its sort key. It is ordered by hash.
+//! The *index* of a paged set, sorted set or hash, which has one part for each member. That part
+//! maps the member's hash to its sort key. The index is ordered by hash, so a scan can list it.
 
+use bytes::Bytes;
 use kvstore_types::{Key, RangeQuery};
 
 use super::{
-    PagedElements,
     leaf_cell::decode_sort_key,
     scan_cursor::{END_OF_SCAN, cursor_of},
 };
 use crate::{
-    ViewError,
-    collections::{element::sort_key_bytes, part_keys::member_hash_of, tree::PageStore as _},
+    TransactionView, ViewError,
+    collections::part_keys::{TreeId, hash, member_hash_of},
     limits::PREFETCHED_PARTS_MAX,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::collections) struct IndexEntry {
-    pub(in crate::collections) member_hash: u128,
-    pub(in crate::collections) sort_key: u128,
+pub(super) struct IndexEntry {
+    pub(super) member_hash: u128,
+    pub(super) sort_key: u128,
 }
 
-impl PagedElements<'_> {
+/// The index of one tree within a transaction.
+pub(super) struct MemberIndex<'a> {
+    view: &'a mut TransactionView,
+    /// The key of the collection, which errors name.
+    key: &'a Key,
+    tree: &'a TreeId,
+    /// The width of an encoded sort key.
+    key_bytes: usize,
+}
+
+impl<'a> MemberIndex<'a> {
+    pub(super) const fn new(
+        view: &'a mut TransactionView,
+        key: &'a Key,
+        tree: &'a TreeId,
+        key_bytes: usize,
+    ) -> Self {
+        Self { view, key, tree, key_bytes }
+    }
+
+    /// Returns `None` if the collection does not have the member.
+    pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
+        let key = self.tree.index_key(hash(member));
+        // The store has no entries of a tree that this view has created, so it need not be read.
+        let stored = if self.view.is_new_tree(*self.tree) {
+            self.view.written_part(&key)
+        } else {
+            self.view.read_part(&key)?
+        };
+
+        match stored {
+            Some(bytes) if bytes.len() != self.key_bytes => Err(self.inconsistency()),
+            bytes => Ok(bytes.as_deref().map(decode_sort_key)),
+        }
+    }
+
+    #[inline]
+    pub(super) fn put(
+        &mut self,
+        member_hash: u128,
+        encoded_sort_key: Bytes,
+    ) -> Result<(), ViewError> {
+        self.view.put_part(&self.tree.index_key(member_hash), encoded_sort_key)
+    }
+
+    #[inline]
+    pub(super) fn delete(&mut self, member_hash: u128) -> Result<(), ViewError> {
+        self.view.delete_part(&self.tree.index_key(member_hash))
+    }
+
     /// Returns about `count` entries from the hash `start` on, and the cursor that follows them.
-    pub(in crate::collections) fn index_page(
+    pub(super) fn page(
         &mut self,
         start: u128,
         count: usize,
     ) -> Result<(Vec<IndexEntry>, u64), ViewError> {
-        let tree = self.head.tree;
+        let tree = self.tree;
         let after = start.checked_sub(1).map(|before| tree.index_key(before));
         let mut query = RangeQuery { after, ..RangeQuery::of(tree.index()) };
         let mut entries = Vec::new();
@@ -35,7 +84,7 @@ impl PagedElements<'_> {
         loop {
             // One entry beyond the page provides the next cursor.
             query.limit = (count.saturating_sub(entries.len()) + 1).max(PREFETCHED_PARTS_MAX);
-            query.after = self.list_index(&query, &mut entries)?;
+            query.after = self.list(&query, &mut entries)?;
             // A listing returns the transaction's pending writes after the stored entries.
             entries.sort_unstable();
 
@@ -49,12 +98,12 @@ impl PagedElements<'_> {
     }
 
     /// Appends the index entries of one listing, and returns the key after which they continue.
-    fn list_index(
+    fn list(
         &mut self,
         query: &RangeQuery,
         entries: &mut Vec<IndexEntry>,
     ) -> Result<Option<Key>, ViewError> {
-        let key_bytes = sort_key_bytes(self.kind);
+        let key_bytes = self.key_bytes;
         let mut is_malformed = false;
         let next = self.view.list_parts(query, |key, value| match member_hash_of(key) {
             Some(member_hash) if value.bytes.len() == key_bytes => {
@@ -64,6 +113,10 @@ impl PagedElements<'_> {
         })?;
 
         if is_malformed { Err(self.inconsistency()) } else { Ok(next) }
+    }
+
+    fn inconsistency(&self) -> ViewError {
+        self.view.inconsistent_parts(self.key)
     }
 }
 

@@ -1,45 +1,57 @@
-//! Defines `PagedElements`, a paged collection within a transaction, and finds its elements by sort
-//! key or by member. The other `paged_*.rs` files read ranges and make changes.
+//! The elements of a paged collection within a transaction. This file defines `PagedElements`, and
+//! finds elements by sort key or by member.
 //!
-//! A *paged* collection keeps its elements in a tree, whose leaves have one *cell* for each
-//! element. An *overflow value* is a separate entry for a payload that is too large for a page. A
-//! *rank* is an element's position, from 0. The *index* maps the hash of each member to its sort
-//! key. Pages and overflow values are *parts*: hidden entries that are numbered from one counter.
+//! The elements are the cells of a [tree](super::tree). `leaf_cell.rs` has the form of a cell, and
+//! `member_index.rs` leads from a member to its sort key. `ranges.rs`, `scan.rs` and `prefetch.rs`
+//! read several elements, and `edits.rs` changes them.
 
-pub(super) mod edits;
+mod edits;
 pub(super) mod leaf_cell;
-pub(super) mod member_index;
-pub(super) mod moves;
+mod member_index;
 pub(super) mod prefetch;
-pub(super) mod ranges;
-pub(super) mod scan;
+mod ranges;
+mod scan;
 pub(super) mod scan_cursor;
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, Key};
 
-use self::leaf_cell::{LeafCell, decode_sort_key};
+use self::{leaf_cell::LeafCell, member_index::MemberIndex};
 use super::{
     element::{Element, sort_key_bytes},
     head::PagedHead,
     page::{ChildRef, TreePage},
-    part_keys::hash,
     tree::{CountedTree, PageStore},
 };
 use crate::{TransactionView, ViewError};
 
-/// A paged collection within a transaction.
+/// A paged collection within a transaction. Its pages and overflow values are numbered from one
+/// counter.
 pub(super) struct PagedElements<'a> {
-    pub(super) view: &'a mut TransactionView,
-    pub(super) key: &'a Key,
-    pub(super) kind: CollectionKind,
-    pub(super) head: PagedHead,
+    view: &'a mut TransactionView,
+    key: &'a Key,
+    kind: CollectionKind,
+    head: PagedHead,
     /// The number of leaves that the last call of `next_cells` was allowed to read. It grows, so a
     /// long scan rarely descends from the root, and a scan that stops early reads little.
-    pub(super) leaves_max: usize,
+    leaves_max: usize,
 }
 
-impl PagedElements<'_> {
+impl<'a> PagedElements<'a> {
+    pub(super) const fn new(
+        view: &'a mut TransactionView,
+        key: &'a Key,
+        kind: CollectionKind,
+        head: PagedHead,
+    ) -> Self {
+        Self { view, key, kind, head, leaves_max: 0 }
+    }
+
+    /// Returns the head with the effects of all edits so far.
+    pub(super) const fn head(&self) -> PagedHead {
+        self.head
+    }
+
     /// Returns the first rank whose sort key is at least `sort_key`. It also returns the cell at
     /// that rank if the search has read it.
     pub(super) fn seek(&mut self, sort_key: u128) -> Result<(u64, Option<LeafCell>), ViewError> {
@@ -108,18 +120,11 @@ impl PagedElements<'_> {
 
     /// Looks up a member in the index.
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
-        let key = self.head.tree.index_key(hash(member));
-        // The store has no entries of a tree that this view has created, so it need not be read.
-        let stored = if self.view.is_new_tree(self.head.tree) {
-            self.view.written_part(&key)
-        } else {
-            self.view.read_part(&key)?
-        };
+        self.index().sort_key_of(member)
+    }
 
-        match stored {
-            Some(bytes) if bytes.len() != sort_key_bytes(self.kind) => Err(self.inconsistency()),
-            bytes => Ok(bytes.as_deref().map(decode_sort_key)),
-        }
+    const fn index(&mut self) -> MemberIndex<'_> {
+        MemberIndex::new(self.view, self.key, &self.head.tree, sort_key_bytes(self.kind))
     }
 
     #[inline]
@@ -128,16 +133,16 @@ impl PagedElements<'_> {
     }
 
     #[inline]
-    pub(super) fn decode(&self, cell: Bytes) -> Result<LeafCell, ViewError> {
+    fn decode(&self, cell: Bytes) -> Result<LeafCell, ViewError> {
         LeafCell::parse(self.kind, cell).ok_or_else(|| self.inconsistency())
     }
 
-    pub(super) fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
+    fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
         sort_key.to_be_bytes().split_at(self.unused_key_bytes()).1.to_vec()
     }
 
     /// Returns whether a sort key has bits in the high bytes that a cell omits.
-    pub(super) const fn is_too_wide(&self, sort_key: u128) -> bool {
+    const fn is_too_wide(&self, sort_key: u128) -> bool {
         sort_key.leading_zeros() as usize / 8 < self.unused_key_bytes()
     }
 
@@ -146,7 +151,7 @@ impl PagedElements<'_> {
         size_of::<u128>() - sort_key_bytes(self.kind)
     }
 
-    pub(super) fn tree(&self) -> CountedTree {
+    fn tree(&self) -> CountedTree {
         let page_bytes = self.view.collections().page_bytes;
         CountedTree { key_bytes: sort_key_bytes(self.kind), page_bytes, length: self.head.length }
     }

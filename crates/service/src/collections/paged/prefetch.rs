@@ -1,15 +1,14 @@
-//! Reads the hidden entries (*parts*) for many members of a paged collection at once, so that a
-//! command does not need a round trip to the store for each member.
+//! Reads the parts for many members of a paged collection at once, so that a command does not need
+//! a round trip to the store for each member.
 //!
-//! Finding a member takes up to three dependent reads. Its *index entry* maps the member's hash to
-//! its *sort key*, such as a score. The sort key leads to a *leaf* of the collection's tree. A
-//! large payload is stored outside the leaf, as an *overflow value*.
+//! Finding a member takes up to three dependent reads: its index entry, the leaf with its sort key,
+//! and its overflow value.
 
 use super::PagedElements;
 use crate::{
-    TransactionView, ViewError,
-    collections::{collection::Collection, page::ChildRef, part_keys::hash},
-    limits::{PART_CACHE_BYTES_MAX, PREFETCHED_MEMBERS_MAX},
+    ViewError,
+    collections::{page::ChildRef, part_keys::hash},
+    limits::PART_CACHE_BYTES_MAX,
 };
 
 /// A command's use of a member, which determines the parts that it needs.
@@ -26,36 +25,12 @@ pub enum MemberUse {
     Read,
 }
 
-impl Collection {
-    /// Call this before using the item at `index`. At every `PREFETCHED_MEMBERS_MAX`th item, it
-    /// reads ahead for that many items. `member` returns an item's member and its use.
-    pub fn prefetch<T>(
-        &self,
-        view: &mut TransactionView,
-        (items, index): (&[T], usize),
-        member: impl Fn(&T) -> (&[u8], MemberUse),
-    ) -> Result<(), ViewError> {
-        let Some(head) = self.head.paged() else { return Ok(()) };
-        if !index.is_multiple_of(PREFETCHED_MEMBERS_MAX) {
-            return Ok(());
-        }
-
-        // A single item has no round trip to share.
-        let Some(upcoming @ [_, _, ..]) = items.get(index..) else { return Ok(()) };
-
-        // The store has no parts of a tree that this view has created.
-        if view.benefits_from_prefetch() && !view.is_new_tree(head.tree) {
-            let members: Vec<_> =
-                upcoming.iter().take(PREFETCHED_MEMBERS_MAX).map(member).collect();
-            self.paged(view, *head).fetch_members(&members)?;
-        }
-        Ok(())
-    }
-}
-
 impl PagedElements<'_> {
     /// Reads the index entries of the members, then their leaves, and then their overflow values.
-    fn fetch_members(&mut self, members: &[(&[u8], MemberUse)]) -> Result<(), ViewError> {
+    pub(in crate::collections) fn fetch_members(
+        &mut self,
+        members: &[(&[u8], MemberUse)],
+    ) -> Result<(), ViewError> {
         let tree = self.head.tree;
         self.view.trim_part_cache();
         let index_keys = members.iter().map(|(member, _)| tree.index_key(hash(member)));

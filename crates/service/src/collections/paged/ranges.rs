@@ -1,8 +1,4 @@
 //! Reads ranges of elements from a paged collection.
-//!
-//! A *paged* collection keeps its elements in a tree, whose leaves have one *cell* for each
-//! element. An *overflow value* is a separate entry for a payload that is too large for a page. A
-//! *rank* is an element's position, from 0.
 
 use std::ops::Range;
 
@@ -14,7 +10,7 @@ use crate::{
     TransactionView, ViewError,
     collections::{
         element::Element,
-        tree::{Direction, PageStore},
+        tree::{Direction, PageStore as _},
     },
     limits::{INLINE_READ_BYTES_MAX, PREFETCHED_PARTS_MAX},
 };
@@ -79,15 +75,12 @@ impl PagedElements<'_> {
     }
 
     /// Reads the small overflow values of several cells at once, where that saves round trips.
-    pub(in crate::collections) fn prefetch_payloads<'c>(
-        &mut self,
-        cells: impl Iterator<Item = &'c LeafCell>,
-    ) {
+    pub(super) fn prefetch_payloads<'c>(&mut self, cells: impl Iterator<Item = &'c LeafCell>) {
         self.prefetch(cells.filter_map(LeafCell::prefetchable_part));
     }
 
     #[inline]
-    pub(in crate::collections) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
+    pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
         match cell {
             LeafCell::InPage(element) => Ok(element),
             LeafCell::Overflow { sort_key, part, size, .. } => {

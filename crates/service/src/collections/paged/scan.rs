@@ -3,9 +3,8 @@
 //! That order depends only on the members. A cursor is a position in it, so it needs no state, and
 //! it stays valid if scores change, members are added again or the key is replaced.
 //!
-//! A large (*paged*) collection has a tree whose leaves are ordered by *sort key*, such as the
-//! score, and an *index* from each member's hash to its sort key. A page of a scan lists the next
-//! hashes in the index, and then finds their members in the leaves that have those sort keys.
+//! A page of a scan lists the next hashes in the index, and then finds their members in the leaves
+//! that have those sort keys.
 //!
 //! If many members share a score, all of their leaves must be searched. The page then grows to
 //! about one member per leaf, which keeps the cost of a whole scan linear.
@@ -19,41 +18,16 @@ use super::{
     PagedElements,
     leaf_cell::LeafCell,
     member_index::IndexEntry,
-    scan_cursor::{END_OF_SCAN, START_OF_SCAN, cursor_of, first_hash_of},
+    scan_cursor::{END_OF_SCAN, cursor_of, first_hash_of},
 };
 use crate::{
-    TransactionView, ViewError,
-    collections::{collection::Collection, element::Element, page::ChildRef, tree::PageStore as _},
+    ViewError,
+    collections::{element::Element, page::ChildRef, tree::PageStore as _},
     limits::{PREFETCHED_PARTS_MAX, SCAN_BYTES_MAX, SCAN_MEMBERS_MAX, SCAN_TIED_MEMBERS_MAX},
 };
 
-impl Collection {
-    /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
-    /// An inline collection is returned whole, as in Redis. Expired fields are included.
-    pub fn scan(
-        &self,
-        view: &mut TransactionView,
-        cursor: u64,
-        count: usize,
-    ) -> Result<(Vec<Element>, u64), ViewError> {
-        if let Some(head) = self.head.paged() {
-            let fits_one_page = head.length <= count as u64 && head.bytes <= SCAN_BYTES_MAX;
-            if cursor != START_OF_SCAN || !fits_one_page {
-                return self.paged(view, *head).scan(cursor, count);
-            }
-        }
-
-        let mut elements = Vec::new();
-        self.visit_all(view, |element| {
-            elements.push(element);
-            true
-        })?;
-        Ok((elements, END_OF_SCAN))
-    }
-}
-
 impl PagedElements<'_> {
-    /// Like [`Collection::scan`], but the elements are always in the order of their cursors.
+    /// Like `Collection::scan`, but the elements are always in the order of their cursors.
     pub(in crate::collections) fn scan(
         &mut self,
         cursor: u64,
@@ -67,7 +41,7 @@ impl PagedElements<'_> {
 
         loop {
             let _reservation = self.view.reserve(count * ITEM_OVERHEAD_BYTES)?;
-            let (entries, next) = self.index_page(start, count)?;
+            let (entries, next) = self.index().page(start, count)?;
             let Some(last) = entries.last() else { return Ok((Vec::new(), next)) };
 
             // If shared scores spread the members over many leaves, start again with a larger page.

@@ -19,7 +19,7 @@ pub(in crate::collections) const fn cursor_of(member_hash: u128) -> u64 {
 }
 
 /// Returns the lowest member hash that a scan from this cursor covers.
-pub(in crate::collections) fn first_hash_of(cursor: u64) -> u128 {
+pub(super) fn first_hash_of(cursor: u64) -> u128 {
     if !(FIRST_CURSOR..2 * FIRST_CURSOR).contains(&cursor) {
         return 0;
     }

@@ -8,35 +8,35 @@ use crate::{
     limits::ELEMENTS_PAGE_BYTES_MAX,
 };
 
-pub(in crate::collections) struct PageContents {
+pub(super) struct PageContents {
     /// A JSON array without its closing bracket.
-    pub(in crate::collections) json: Vec<u8>,
+    pub(super) json: Vec<u8>,
     /// The last element, if it is too large to be converted at once.
-    pub(in crate::collections) large_element: Option<Box<Element>>,
-    pub(in crate::collections) element_count: u64,
-    pub(in crate::collections) last_sort_key: u128,
+    pub(super) large_element: Option<Box<Element>>,
+    pub(super) element_count: u64,
+    pub(super) last_sort_key: u128,
     kind: CollectionKind,
     /// Whether the deadlines of a hash's fields are left out.
     omits_deadlines: bool,
 }
 
 impl PageContents {
-    pub(in crate::collections) fn new(collection: &Collection, query: &ElementsQuery) -> Self {
+    pub(super) fn new(collection: &Collection, query: &ElementsQuery) -> Self {
         Self {
             json: vec![b'['],
             large_element: None,
             element_count: 0,
             last_sort_key: 0,
-            kind: collection.kind,
+            kind: collection.elements().kind(),
             omits_deadlines: collection.uses_field_ttls() && !query.with_field_ttls,
         }
     }
 
-    pub(in crate::collections) const fn has_room(&self) -> bool {
+    pub(super) const fn has_room(&self) -> bool {
         self.large_element.is_none() && self.json.len() < ELEMENTS_PAGE_BYTES_MAX
     }
 
-    pub(in crate::collections) fn push(&mut self, mut element: Element) {
+    pub(super) fn push(&mut self, mut element: Element) {
         let has_elements = self.json.len() > "[".len();
         if has_elements {
             self.json.push(b',');

@@ -1,7 +1,7 @@
 //! The cursors with which HTTP clients page through the elements of a collection. A cursor has one
 //! of these forms:
 //!
-//! - `KEY-COUNT` is the usual form. It has a *sort key*, such as a score or a stream ID, and the
+//! - `KEY-COUNT` is the usual form. It has a sort key, such as a score or a stream ID, and the
 //!   number of elements with that sort key to skip. Adding or removing elements with other sort
 //!   keys therefore does not move the cursor. A list has no sort keys, so its count is a position.
 //! - `KEY-TAG` is for a set or hash whose elements are stored in a tree. Its sort keys are unique
@@ -9,19 +9,18 @@
 //!   a *tag* that identifies the tree, because another tree has other sort keys for the same
 //!   members. Nodes of earlier versions accept a tag, and their own cursors have a count of 1.
 //! - `sCURSOR-TAG` is for a hash with field TTLs. A change of a field's TTL changes its sort key,
-//!   so the hash is read in the order of a scan (`scan.rs`), in which no field moves.
+//!   so the hash is read in the order of a scan (`paged/scan.rs`), in which no field moves.
 //! - `@N` starts at position N, and continues by position.
 //!
-//! A *rank* counts from the first element, while a *position* counts from the end at which the read
-//! starts. In a reverse read of 10 elements, position 0 is rank 9, and a cursor with a sort key
-//! starts with `r`.
+//! [Positions](super::positions) count from the end at which the read starts. In a reverse read, a
+//! cursor with a sort key starts with `r`.
 //!
 //! For example, a sorted set has the scores 1, 5, 5, 5 and 9. After a page of three elements, the
 //! cursor has the sort key of the score 5 and the count 2, so the next page starts at the third 5.
 
 /// The point in a collection at which a page starts.
 #[derive(Clone, Copy)]
-pub(in crate::collections) enum ElementCursor {
+pub(super) enum ElementCursor {
     Start,
     Position(u64),
     /// `KEY-COUNT` or `KEY-TAG`. In the second form, `skipped` holds the tag.
@@ -38,7 +37,7 @@ pub(in crate::collections) enum ElementCursor {
 
 impl ElementCursor {
     /// Returns `None` if the cursor is malformed or is for the other direction.
-    pub(in crate::collections) fn parse(text: Option<&str>, reverse: bool) -> Option<Self> {
+    pub(super) fn parse(text: Option<&str>, reverse: bool) -> Option<Self> {
         let Some(text) = text else { return Some(Self::Start) };
         if let Some(position) = text.strip_prefix('@') {
             return position.parse().ok().map(Self::Position);
@@ -60,6 +59,6 @@ impl ElementCursor {
     }
 }
 
-pub(in crate::collections) const fn cursor_prefix(reverse: bool) -> &'static str {
+pub(super) const fn cursor_prefix(reverse: bool) -> &'static str {
     if reverse { "r" } else { "" }
 }

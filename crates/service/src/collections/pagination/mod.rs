@@ -1,14 +1,18 @@
-//! Reads a page of a collection's elements for an HTTP request, as a step of a transaction. A
-//! cursor that starts with `g` reads the consumer groups of a stream instead. `element_cursor.rs`
-//! describes the other cursors.
+//! Lets HTTP clients read the elements of a collection one page at a time. A page here is one
+//! response, and is unrelated to the pages of a tree.
+//!
+//! A cursor that starts with `g` reads the consumer groups of a stream instead. `cursor.rs`
+//! describes the other cursors, and `reader.rs` follows them.
 
-pub(super) mod contents;
-pub(super) mod cursor;
-pub(super) mod positions;
-pub(super) mod reader;
+mod contents;
+mod cursor;
+mod positions;
+mod reader;
 pub(super) mod request;
 
-use kvstore_types::{CollectionKind, Key, Projection};
+use std::sync::Arc;
+
+use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 
 use self::{
     cursor::ElementCursor,
@@ -18,10 +22,43 @@ use self::{
 use super::{
     collection::Collection, element::format_stream_id, groups::export_cursor::GroupCursor,
 };
-use crate::{TransactionView, ViewError};
+use crate::{
+    Caller, Permission, ServiceError, Session, TransactionView, ViewError,
+    limits::UNLIMITED_RETRIES,
+};
+
+impl Session<'_> {
+    /// Reads a page of the elements of a collection.
+    ///
+    /// # Errors
+    /// Fails if the permission is missing, the memory budget is exhausted, or the store fails.
+    pub async fn read_elements(
+        &self,
+        key: &Key,
+        query: ElementsQuery,
+    ) -> Result<ElementsOutcome, ServiceError> {
+        self.caller.check_key(Permission::Read, key)?;
+
+        let consistency = Consistency::Linearizable;
+        let Some(head) = self.store.read(key, Projection::Full, consistency).await? else {
+            return Ok(ElementsOutcome::NotFound);
+        };
+
+        let read_key = key.clone();
+        let read = move |view: &mut TransactionView| read_elements_page(view, &read_key, &query);
+        if let Some(outcome) = self.read_parts_of(head, read.clone()).await? {
+            return Ok(outcome);
+        }
+
+        // The collection has changed since `head` was read, so read its current state.
+        let caller = Arc::clone(Caller::unrestricted());
+        // The outer error comes from running the read, and the inner one from `read` itself.
+        Ok(self.read_snapshot(caller, vec![key.clone()], UNLIMITED_RETRIES, read).await??)
+    }
+}
 
 /// Reads one page of elements or of consumer groups, starting at a cursor.
-pub(super) fn read_page(
+pub(super) fn read_elements_page(
     view: &mut TransactionView,
     key: &Key,
     query: &ElementsQuery,
@@ -52,7 +89,7 @@ pub(super) fn read_page(
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
         revision: stored_revision(view, key)?,
-        groups_cursor: collection.head.groups.map(|_| GroupCursor::START.to_string()),
+        groups_cursor: collection.has_had_groups().then(|| GroupCursor::START.to_string()),
         groups: Vec::new(),
         length: collection.len(),
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
@@ -69,7 +106,7 @@ fn read_groups(
     limit: usize,
 ) -> Result<ElementsOutcome, ViewError> {
     let mut stream = match Collection::open(view, key.clone(), CollectionKind::Stream) {
-        Ok(stream) if stream.head.groups.is_some() => stream,
+        Ok(stream) if stream.has_had_groups() => stream,
         Ok(_) | Err(ViewError::WrongType) => return Ok(ElementsOutcome::BadCursor),
         Err(error) => return Err(error),
     };

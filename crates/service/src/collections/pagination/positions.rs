@@ -1,20 +1,19 @@
 //! Converts between the ranks of a collection and the positions of a read in either direction.
 //!
-//! A *rank* counts from the first element, while a *position* counts from the end at which the read
-//! starts. In a reverse read of 10 elements, position 0 is rank 9. Elements are ordered by their
-//! *sort key*, such as a score, which several elements can share.
+//! A *position* counts from the end at which the read starts, whereas a rank counts from the first
+//! element. In a reverse read of 10 elements, position 0 is rank 9.
 
 use std::ops::Range;
 
 use crate::{TransactionView, ViewError, collections::collection::Collection};
 
-pub(in crate::collections) struct Positions<'a> {
-    pub(in crate::collections) collection: &'a Collection,
-    pub(in crate::collections) reverse: bool,
+pub(super) struct Positions<'a> {
+    pub(super) collection: &'a Collection,
+    pub(super) reverse: bool,
 }
 
 impl Positions<'_> {
-    pub(in crate::collections) fn to_ranks(
+    pub(super) fn to_ranks(
         &self,
         view: &TransactionView,
         positions: Range<u64>,
@@ -26,7 +25,7 @@ impl Positions<'_> {
     }
 
     /// Returns the position at which the elements with a sort key start.
-    pub(in crate::collections) fn start_of(
+    pub(super) fn start_of(
         &self,
         view: &mut TransactionView,
         sort_key: u128,
@@ -39,7 +38,7 @@ impl Positions<'_> {
     }
 
     /// Returns the position at which the elements with a sort key end.
-    pub(in crate::collections) fn end_of(
+    pub(super) fn end_of(
         &self,
         view: &mut TransactionView,
         sort_key: u128,
@@ -54,6 +53,6 @@ impl Positions<'_> {
     /// Converts a boundary between elements from a rank to a reverse position, or back.
     fn mirror(&self, view: &TransactionView, boundary: u64) -> Result<u64, ViewError> {
         let mirrored = self.collection.len().checked_sub(boundary);
-        mirrored.ok_or_else(|| view.inconsistent_parts(&self.collection.key))
+        mirrored.ok_or_else(|| view.inconsistent_parts(self.collection.elements().key()))
     }
 }

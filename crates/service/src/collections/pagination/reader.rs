@@ -1,8 +1,5 @@
 //! Reads the elements of one page from a cursor on, and builds the cursor of the next page.
-//! `element_cursor.rs` describes the forms of cursors.
-//!
-//! A *position* counts from the end at which the read starts. An *inline* collection keeps its
-//! elements in the value under its key, and a *paged* collection keeps them in a tree.
+//! `cursor.rs` describes the forms of cursors.
 
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
@@ -21,7 +18,7 @@ use crate::{
     },
 };
 
-pub(in crate::collections) struct PageReader<'a> {
+pub(super) struct PageReader<'a> {
     collection: &'a Collection,
     query: &'a ElementsQuery,
     positions: Positions<'a>,
@@ -33,14 +30,11 @@ pub(in crate::collections) struct PageReader<'a> {
 type PageAndCursor = (PageContents, Option<String>);
 
 impl<'a> PageReader<'a> {
-    pub(in crate::collections) fn new(
-        collection: &'a Collection,
-        query: &'a ElementsQuery,
-    ) -> Self {
+    pub(super) fn new(collection: &'a Collection, query: &'a ElementsQuery) -> Self {
         // The tag is a hash of the tree's ID. A cursor has it in place of a count, so `| 2` makes it
         // differ from the counts 0 and 1.
-        let tree_tag = match collection.head.paged() {
-            Some(head) if has_counters(collection.kind) => {
+        let tree_tag = match collection.elements().paged_head() {
+            Some(head) if has_counters(collection.elements().kind()) => {
                 Some(hash(head.tree.as_str().as_bytes()) as u64 | 2)
             }
             _ => None,
@@ -49,21 +43,21 @@ impl<'a> PageReader<'a> {
         Self { collection, query, positions, tree_tag }
     }
 
-    pub(in crate::collections) fn is_for_another_tree(&self, cursor: ElementCursor) -> bool {
+    pub(super) fn is_for_another_tree(&self, cursor: ElementCursor) -> bool {
         match cursor {
             ElementCursor::Start | ElementCursor::Position(_) => false,
             // Fields may have moved since the hash got its first field TTL.
             ElementCursor::SortKey { .. } if self.collection.uses_field_ttls() => true,
             ElementCursor::SortKey { skipped, .. } => {
                 // In the cursor of a set or hash, a count above 1 is the tag of a tree.
-                let has_tag = has_counters(self.collection.kind) && skipped > 1;
+                let has_tag = has_counters(self.collection.elements().kind()) && skipped > 1;
                 has_tag && self.tree_tag != Some(skipped)
             }
             ElementCursor::Scan { tree_tag, .. } => self.tree_tag != Some(tree_tag),
         }
     }
 
-    pub(in crate::collections) fn read_from(
+    pub(super) fn read_from(
         &self,
         view: &mut TransactionView,
         cursor: ElementCursor,
@@ -124,7 +118,7 @@ impl<'a> PageReader<'a> {
         let sort_key = page.last_sort_key;
         let skipped = match self.tree_tag {
             Some(tag) => tag,
-            None if self.collection.kind == CollectionKind::List => end,
+            None if self.collection.elements().kind() == CollectionKind::List => end,
             None => end.saturating_sub(self.positions.start_of(view, sort_key)?),
         };
         let prefix = cursor_prefix(self.query.reverse);
@@ -138,19 +132,18 @@ impl<'a> PageReader<'a> {
         view: &mut TransactionView,
         cursor: u64,
     ) -> Result<PageAndCursor, ViewError> {
-        let collection = self.collection;
-        let (Some(head), Some(tree_tag)) = (collection.head.paged(), self.tree_tag) else {
-            return Err(view.inconsistent_parts(&collection.key));
+        let fields = self.collection.elements();
+        let (Some(head), Some(tree_tag)) = (fields.paged_head(), self.tree_tag) else {
+            return Err(fields.inconsistency(view));
         };
         let (elements, mut next) =
-            collection.paged(view, *head).scan(cursor, self.query.limit.max(1))?;
+            fields.paged(view, *head).scan(cursor, self.query.limit.max(1))?;
 
-        let mut page = PageContents::new(collection, self.query);
+        let mut page = PageContents::new(self.collection, self.query);
         for element in elements {
             if !page.has_room() {
                 // The next page starts at the first element that did not fit.
-                let member =
-                    element.member(collection.kind).ok_or_else(|| collection.corruption())?;
+                let member = element.member(fields.kind()).ok_or_else(|| fields.corruption())?;
                 next = cursor_of(hash(member));
                 break;
             }
@@ -195,7 +188,7 @@ impl<'a> PageReader<'a> {
         if self.is_read_whole() {
             return Ok(0);
         }
-        if self.collection.kind == CollectionKind::List {
+        if self.collection.elements().kind() == CollectionKind::List {
             return Ok(skipped.min(self.collection.len()));
         }
 
@@ -209,7 +202,7 @@ impl<'a> PageReader<'a> {
     /// An inline set or hash is returned whole. It does not store its insertion counters, so
     /// removing a member would shift the position of a cursor.
     fn is_read_whole(&self) -> bool {
-        has_counters(self.collection.kind) && self.collection.paged_bytes().is_none()
+        has_counters(self.collection.elements().kind()) && self.collection.paged_bytes().is_none()
     }
 }
 

@@ -46,9 +46,9 @@ pub struct ElementsPage {
     /// The highest ID that a stream has ever had.
     pub last_id: Option<String>,
     /// A JSON array, without its closing bracket and without `large_element`.
-    pub(in crate::collections) json: Bytes,
+    pub(super) json: Bytes,
     /// The last element, if it is too large to be converted at once.
-    pub(in crate::collections) large_element: Option<Box<Element>>,
+    pub(super) large_element: Option<Box<Element>>,
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
     /// The cursor of the first page of a stream's consumer groups, if it has had any.

@@ -1,9 +1,10 @@
-//! The keys of *parts*, which are the hidden entries that store paged collections. Such a
-//! collection keeps its elements in a *tree* of pages, and its *head* is the entry under its key.
+//! The keys of parts. Besides the trees of paged collections, parts hold the service's other
+//! hidden data.
 //!
 //! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
-//! - `eTIMEHASH` for the [reminder](crate::collections::field_ttls::reminders) of a hash with field TTLs,
+//! - `eTIMEHASH` for the [reminder](crate::collections::field_ttls::reminders) of a hash with field
+//!   TTLs,
 //! - `f` and `fd` for the [function libraries](crate::redis::function_libraries) and their digest,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,

@@ -1,6 +1,5 @@
 //! One attempt to write a batch whose patches the store has rejected because their keys hold paged
-//! hashes. A *paged* hash keeps its fields in hidden entries, and the value under its key is only a
-//! *head*.
+//! hashes.
 //!
 //! The attempt locks those keys and computes the patches. It then writes a copy of the batch, in
 //! which each such patch is a put that requires the head's revision.
@@ -21,7 +20,7 @@ use crate::{
     service::BatchWriteOutcome, transactions::leader_locks::LeaderLocks,
 };
 
-pub(in crate::collections) enum MergeAttempt {
+pub(super) enum MergeAttempt {
     /// The final outcome for the client, which may be a rejection.
     Finished(BatchWriteOutcome),
     /// An entry has changed or a condition has failed, so the original batch must be repeated.
@@ -30,7 +29,7 @@ pub(in crate::collections) enum MergeAttempt {
 
 /// Where an attempt locks the keys of the hashes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::collections) enum LockScope {
+pub(super) enum LockScope {
     ThisNode,
     ThisNodeAndLeader,
 }
@@ -53,7 +52,7 @@ enum MergeStep {
 }
 
 impl Service {
-    pub(in crate::collections) async fn merge_into_hashes(
+    pub(super) async fn merge_into_hashes(
         &self,
         batch: &WriteBatch,
         class: SpaceClass,

@@ -1,6 +1,5 @@
-//! A copy of a batch, in which the patches of paged hashes are replaced with their results. A
-//! *paged* hash keeps its fields in hidden entries (*parts*), and the value under its key is only a
-//! *head*. Its *document* is the JSON object that clients see.
+//! Builds a copy of a batch in which the patches of paged hashes are replaced with their results,
+//! and reports its outcome as that of the original batch.
 
 use kvstore_types::{
     Applied, Condition, Expiry, Item, Mutation, Revision, Value, WriteBatch,
@@ -11,17 +10,17 @@ use super::patch_hash::PatchedHash;
 use crate::ServiceError;
 
 /// A copy of a batch, in which the patches of paged hashes are replaced with their results.
-pub(in crate::collections) struct MergedBatch {
+pub(super) struct MergedBatch {
     /// The items of the original batch, followed by the changed parts.
-    pub(in crate::collections) items: Vec<Item>,
+    pub(super) items: Vec<Item>,
     /// The JSON object of each patched hash, with the index of its item.
-    pub(in crate::collections) documents: Vec<(usize, Value)>,
+    pub(super) documents: Vec<(usize, Value)>,
 }
 
 impl MergedBatch {
     /// Replaces the patch at `index` with a write that requires the head to still have `revision`.
     /// If the changed parts do not fit into the batch, it stores the hash as one JSON document.
-    pub(in crate::collections) fn replace_patch(
+    pub(super) fn replace_patch(
         &mut self,
         index: usize,
         patched: PatchedHash,
@@ -47,10 +46,7 @@ impl MergedBatch {
 
 /// Returns a batch that contains `items` and keeps the idempotency key, request hash and receipts of
 /// `batch`. The store therefore treats both batches as the same request.
-pub(in crate::collections) fn with_items(
-    batch: &WriteBatch,
-    items: Vec<Item>,
-) -> Result<WriteBatch, ServiceError> {
+pub(super) fn with_items(batch: &WriteBatch, items: Vec<Item>) -> Result<WriteBatch, ServiceError> {
     let (key, hash) = batch.idempotency().cloned().unzip();
     let receipts = batch.receipts().to_vec();
 
@@ -64,7 +60,7 @@ pub(in crate::collections) fn with_items(
 
 /// Turns the result of a [`MergedBatch`] into the result of the original `batch`, in which each
 /// patched hash appears as its JSON object.
-pub(in crate::collections) fn report_documents(
+pub(super) fn report_documents(
     applied: &mut Applied,
     batch: &WriteBatch,
     documents: Vec<(usize, Value)>,

@@ -1,15 +1,14 @@
-//! Writes batches with merge patches for paged hashes, which the stores cannot apply. A *paged*
-//! hash keeps its fields in hidden entries, and the value under its key is only a *head*.
+//! Writes batches with merge patches for paged hashes, which the stores cannot apply.
 //!
 //! 1. The store receives the original batch, and rejects the patch with `NotJson`.
 //! 2. `merge_into_hashes` computes the patch, and writes the result if the hash is unchanged.
 //! 3. If an entry has changed in between, the steps are repeated until the `lock_wait` time limit
 //!    has passed.
 
-pub(super) mod forwarded_merges;
-pub(super) mod merge_attempt;
-pub(super) mod merged_batch;
-pub(super) mod patch_hash;
+mod forwarded_merges;
+mod merge_attempt;
+mod merged_batch;
+mod patch_hash;
 
 use std::{sync::Arc, time::Instant};
 
@@ -45,7 +44,7 @@ impl Session<'_> {
 
 impl Service {
     /// Writes a batch again if its `outcome` shows that it may merge into paged hashes.
-    pub(super) async fn finish_merges(
+    async fn finish_merges(
         &self,
         batch: &Arc<WriteBatch>,
         class: SpaceClass,

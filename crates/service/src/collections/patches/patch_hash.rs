@@ -1,8 +1,7 @@
-//! Computes a JSON merge patch on a *paged* hash without committing it. Such a hash keeps its
-//! fields in hidden entries (*parts*), and the value under its key is only a *head*.
+//! Computes a JSON merge patch on a paged hash without committing it.
 //!
-//! A patch that sets strings or removes fields changes only their parts. The result of any other
-//! patch is one JSON *document*, because a paged hash can hold only strings.
+//! A patch that sets strings or removes fields changes only their parts. After any other patch, the
+//! hash is stored as its document, because a paged hash can hold only strings.
 
 use bytes::Bytes;
 use indexmap::IndexMap;
@@ -14,27 +13,27 @@ use kvstore_types::{
 use crate::{
     ServiceError, TransactionView, ViewError,
     collections::{
-        collection::{Collection, save::SavedForm},
+        collection::{Collection, SavedForm},
         field_ttls::FieldTtl,
         paged::prefetch::MemberUse,
     },
 };
 
 /// The result of a patch.
-pub(in crate::collections) struct PatchedHash {
-    pub(in crate::collections) document: Value,
+pub(super) struct PatchedHash {
+    pub(super) document: Value,
     /// The changes to the tree, if the hash can stay paged.
-    pub(in crate::collections) paged: Option<PagedWrites>,
+    pub(super) paged: Option<PagedWrites>,
     /// Whether any field has a TTL afterward, so that the hash must not be stored as `document`.
-    pub(in crate::collections) has_field_ttls: bool,
+    pub(super) has_field_ttls: bool,
 }
 
-pub(in crate::collections) struct PagedWrites {
-    pub(in crate::collections) head: Value,
-    pub(in crate::collections) parts: Vec<Item>,
+pub(super) struct PagedWrites {
+    pub(super) head: Value,
+    pub(super) parts: Vec<Item>,
 }
 
-pub(in crate::collections) enum PatchOutcome {
+pub(super) enum PatchOutcome {
     Patched(PatchedHash),
     /// The patch does not apply to this hash, which is reported to the client.
     Rejected(PatchError),
@@ -46,20 +45,21 @@ impl PatchedHash {
     }
 }
 
-pub(in crate::collections) fn patch_hash(
+pub(super) fn patch_hash(
     view: &mut TransactionView,
     key: Key,
     patch: &Patch,
 ) -> Result<PatchOutcome, ViewError> {
     let hash = Collection::open(view, key, CollectionKind::Hash)?;
-    if hash.has_only_deletable_fields(view)? {
+    if hash.expiry().has_only_deletable_fields(view)? {
         // A hash whose fields have all expired counts as missing, so that new fields do not inherit
         // the key's TTL. HTTP shows a hash with retained fields, so that one can be patched.
         return Ok(PatchOutcome::Rejected(PatchError::Absent));
     }
 
     let Some(current) = hash.document(view)? else {
-        let bytes = hash.head.document_bytes().ok_or_else(|| hash.corruption())?;
+        let fields = hash.elements();
+        let bytes = fields.body().document_bytes().ok_or_else(|| fields.corruption())?;
         return Ok(PatchOutcome::Rejected(PatchError::TooLarge { bytes: bytes as usize }));
     };
 
@@ -73,7 +73,7 @@ pub(in crate::collections) fn patch_hash(
     };
 
     let Some(fields) = string_fields(patch) else {
-        let has_field_ttls = hash.has_deadlines(view)?;
+        let has_field_ttls = hash.expiry().has_deadlines(view)?;
         return Ok(PatchOutcome::Patched(PatchedHash { document, paged: None, has_field_ttls }));
     };
 
@@ -102,7 +102,7 @@ fn patch_fields(
         SavedForm::Head(head) => {
             // A field that has lost its TTL has moved, so the patched object has another order.
             let reordered = if used_field_ttls { hash.document(view)? } else { None };
-            let head = Value::new(head, Some(hash.kind.media_type()))
+            let head = Value::new(head, Some(CollectionKind::Hash.media_type()))
                 .map_err(|_| ServiceError::unexpected_outcome())?;
             let document = match reordered {
                 Some(json) => json_value(json)?,
@@ -111,7 +111,7 @@ fn patch_fields(
 
             PatchedHash {
                 document,
-                has_field_ttls: hash.has_deadlines(view)?,
+                has_field_ttls: hash.expiry().has_deadlines(view)?,
                 paged: Some(PagedWrites { head, parts: view.part_writes() }),
             }
         }

@@ -1,13 +1,16 @@
-//! The task that reclaims the expired fields of hashes. A *reminder* is a hidden entry that names a
-//! hash and a time at which some of its fields may have expired.
+//! The background task that deletes the expired fields of hashes.
+//! [`field_ttls`](super::field_ttls) describes the steps that lead here.
 //!
-//! A *round* (`reclaim_round.rs`) starts every `RECLAIM_INTERVAL_MS` and handles the due reminders.
+//! This file starts a round every `RECLAIM_INTERVAL_MS`. The round (`round.rs`) lists the due
+//! [reminders](super::field_ttls::reminders) in pages, whose length `pace.rs` chooses. It runs one
+//! transaction (`transaction.rs`) for each reminder.
+//!
 //! In a cluster only the leader runs the task. On PostgreSQL every node does, and the conditions of
 //! its transactions make that harmless.
 
-pub(super) mod pace;
+mod pace;
 pub(super) mod round;
-pub(super) mod transaction;
+mod transaction;
 
 use std::{pin::pin, time::Duration};
 
@@ -15,10 +18,8 @@ use kvstore_storage::{ConfirmedTime, job_health};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::{
-    pace::take_passed_deadline,
-    round::{EXPIRED_FIELDS, reclaimed_fields},
-};
+use self::round::{EXPIRED_FIELDS, reclaimed_fields};
+use super::field_ttls::new_deadlines::take_passed_deadline;
 use crate::{
     Service,
     limits::{RECLAIM_BUSY_INTERVALS_MAX, RECLAIM_BUSY_WRITES_MIN, RECLAIM_INTERVAL_MS},
@@ -76,7 +77,7 @@ impl ReclaimProgress {
 }
 
 impl Service {
-    pub(super) async fn run_field_expiry(&self) {
+    pub(super) async fn run_field_reclamation(&self) {
         describe_counter!(EXPIRED_FIELDS, "Expired fields of hashes that this node has deleted.");
         describe_gauge!(
             DELAY,

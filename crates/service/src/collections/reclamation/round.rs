@@ -1,5 +1,4 @@
-//! One round of the task that reclaims the expired fields of hashes. A *reminder* is a hidden entry
-//! that names a hash and a time at which some of its fields may have expired.
+//! One round of the task that deletes the expired fields of hashes.
 //!
 //! A round makes *passes* over the due reminders until no hash has expired fields left. In each
 //! pass, a hash gets one transaction that removes a limited number of fields, so that it does not
@@ -21,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::{
     pace::ReclaimPace,
-    transaction::{Reclaim, Reclaimed},
+    transaction::{ReclaimTransaction, Reclaimed},
 };
 use crate::{
     Caller, Service, ServiceError,
@@ -35,7 +34,7 @@ use crate::{
     },
 };
 
-pub(in crate::collections) const EXPIRED_FIELDS: &str = "kvstore_expired_fields_total";
+pub(super) const EXPIRED_FIELDS: &str = "kvstore_expired_fields_total";
 
 static RECLAIMED_FIELDS: AtomicU64 = AtomicU64::new(0);
 
@@ -51,7 +50,7 @@ impl Service {
         &self,
         since: Option<ConfirmedTime>,
     ) -> Result<(), ServiceError> {
-        let mut round = Round::new(self);
+        let mut round = ReclaimRound::new(self);
         while round.needs_another_pass && self.store.may_collect_garbage() {
             round.needs_another_pass = false;
             for due_ms in due_times(since, self.store.confirmed_time()) {
@@ -64,12 +63,12 @@ impl Service {
 
     /// Handles the reminders in the skipped time once. They are not due, but their hashes can have
     /// fields that expire after the jump, which then get separate reminders.
-    pub(in crate::collections) async fn review_skipped_reminders(
+    pub(super) async fn review_skipped_reminders(
         &self,
         skipped: SkippedTime,
     ) -> Result<(), ServiceError> {
         // A hash that fails here is handled again when its reminder is due.
-        let mut round = Round { is_in_skipped_time: true, ..Round::new(self) };
+        let mut round = ReclaimRound { is_in_skipped_time: true, ..ReclaimRound::new(self) };
         round.handle_range(millis(skipped.after) + 1..=millis(skipped.until)).await
     }
 }
@@ -94,7 +93,7 @@ fn millis(time: Timestamp) -> u64 {
     FieldDeadline::at(time).as_millis()
 }
 
-struct Round<'a> {
+struct ReclaimRound<'a> {
     service: &'a Service,
     pace: ReclaimPace,
     tasks: JoinSet<Vec<Result<Reclaimed, ServiceError>>>,
@@ -104,7 +103,7 @@ struct Round<'a> {
     first_error: Option<ServiceError>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> ReclaimRound<'a> {
     fn new(service: &'a Service) -> Self {
         Self {
             service,
@@ -143,9 +142,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Starts the transactions, which run concurrently so that they share commits. One task would get
-    /// too little time on a busy node, so the page is divided among several. The next page is listed
-    /// while they run.
+    /// Starts the transactions, which run concurrently so that they share commits. One task would
+    /// get too little time on a busy node, so the page is divided among several. The next page is
+    /// listed while they run.
     async fn start_page(&mut self, reminders: &[Entry], tasks_max: usize) {
         let count = reminders.len().max(1) as u64;
         let fields_max = (RECLAIMED_FIELDS_PER_PAGE_MAX / count).min(RECLAIMED_FIELDS_MAX);
@@ -211,21 +210,21 @@ impl ReclaimTask {
             reclaims.push(self.prepare(reminder).await);
         }
 
-        // The hash may be *staged*, which means hidden while a client builds it with many appends.
+        // The hash may be staged, and only a caller with staging can open it then.
         let caller = Arc::new(Caller::root().with_staging());
         let transactions =
             reclaims.into_iter().map(|reclaim| async { self.transact(&caller, reclaim?).await });
         join_all(transactions).await
     }
 
-    async fn prepare(&self, reminder: Entry) -> Result<Reclaim, ServiceError> {
+    async fn prepare(&self, reminder: Entry) -> Result<ReclaimTransaction, ServiceError> {
         let Some(hash_key) = reminder.value.as_ref().and_then(|name| Key::from_bytes(name).ok())
         else {
             let problem = format!("the reminder {:?} is invalid", reminder.key);
             return Err(StoreError::Corrupt(problem).into());
         };
 
-        Ok(Reclaim {
+        Ok(ReclaimTransaction {
             may_be_hidden: self.may_be_hidden(&hash_key).await?,
             reminder: reminder.key,
             hash_key,
@@ -248,7 +247,7 @@ impl ReclaimTask {
     async fn transact(
         &self,
         caller: &Arc<Caller>,
-        reclaim: Reclaim,
+        reclaim: ReclaimTransaction,
     ) -> Result<Reclaimed, ServiceError> {
         let key = reclaim.hash_key.clone();
         let reclaimed = self

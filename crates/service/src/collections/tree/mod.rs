@@ -1,10 +1,9 @@
 //! A counted B+tree of opaque cells. It is a pure data structure that keeps its pages in a
 //! `PageStore`.
 //!
-//! A leaf (level 0) has one *cell* for each element, which starts with the element's sort key. An
-//! inner page has one cell for each child, with the child's lowest sort key and its number of
-//! elements. These counts make every operation by *rank*, an element's position from 0,
-//! logarithmic. If the children hold 40, 25 and 30 elements, rank 50 is rank 10 in the second one.
+//! A leaf has one [cell](super::page) for each element, and an inner page knows the number of
+//! elements below each child. These counts make every operation by rank logarithmic. If the children
+//! hold 40, 25 and 30 elements, rank 50 is rank 10 in the second one.
 //!
 //! Pages are updated in place, and the root is always page 0. This file loads pages.
 //! `ranges.rs` and `search.rs` read the tree, and `splice.rs` changes it.

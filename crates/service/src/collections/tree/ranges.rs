@@ -1,8 +1,4 @@
 //! Reads a range of ranks from a counted B+tree.
-//!
-//! A leaf (level 0) has one *cell* for each element, and an element's *rank* is its position from
-//! 0. An inner page knows the number of elements below each child. If the children hold 40, 25 and
-//! 30 elements, rank 50 is rank 10 in the second one.
 
 use std::ops::Range;
 

@@ -1,9 +1,6 @@
 //! Stores the edited pages of a counted B+tree, and splits or merges them to keep the tree
 //! balanced.
 //!
-//! A page consists of *cells*. A leaf has level 0 and one cell for each element, and an inner page
-//! has one cell for each child. Writing `None` to a page number deletes that page.
-//!
 //! A page splits in the middle, except that an insert at either end of the tree starts a new page,
 //! which keeps a queue's pages full.
 

@@ -1,8 +1,4 @@
-//! Searches a counted B+tree by sort key.
-//!
-//! A leaf (level 0) has one *cell* for each element, which starts with the element's sort key. An
-//! inner page has one cell for each child, with the child's lowest sort key and its number of
-//! elements. Several elements can have the same sort key.
+//! Searches a counted B+tree by sort key. Several elements can have the same sort key.
 
 use bytes::Bytes;
 

@@ -1,9 +1,7 @@
 //! Replaces a range of elements in a counted B+tree. The edit descends to each leaf that the range
 //! touches, and updates the parents on the way back. `rebalance.rs` splits and merges the pages.
 //!
-//! A page consists of *cells*. A leaf has level 0 and one cell for each element, and an inner page
-//! has one cell for each child. `len()` counts a page's cells, whereas `count()` counts all
-//! elements below the page. An element's *rank* is its position, counted from 0.
+//! `len()` counts a page's cells, whereas `count()` counts all elements below the page.
 
 use std::ops::Range;
 
