@@ -1,16 +1,12 @@
 //! Limits and timeouts of the service tier.
 //!
-//! The comments use these terms:
+//! The comments use the terms of [`transactions`](crate::transactions) and
+//! [`collections`](crate::collections), and also these:
 //!
 //! - An *async worker* is a Tokio thread, which must not block. A *queue worker* is a client that
 //!   takes jobs from a queue.
-//! - A *bundle* is a list of transactions that share one read and one commit. Their *view* holds
-//!   the entries that they read and write. A key is *declared* if it is named before they run.
-//! - The *head* of a collection is the value under its key. An *inline head* contains the elements,
-//!   while a *paged* collection keeps them in a tree of hidden entries, which are called *parts*.
 //! - `INLINE_HEAD_*` and `INLINE_ELEMENTS_MAX` limit inline heads. In the other names, `INLINE`
 //!   means that work runs on an async worker instead of a blocking thread.
-//! - A *reminder* is a hidden entry that schedules the removal of a hash's expired fields.
 //! - Below the free-space *floor*, the store rejects new data. The service still admits some small
 //!   writes, so that queue workers can drain their queues (`admission/low_space/mod.rs`).
 
@@ -46,18 +42,17 @@ pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 /// How long a follower may hold the leader's key locks.
 pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
-/// The maximum number of declared keys in a bundle of transactions that commit together. A single
-/// transaction may exceed it.
+/// The maximum number of declared keys in a commit group. A single transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
-/// The maximum total cost of a bundle that combines unrelated transactions. The cost of a
+/// The maximum total cost of a commit group that combines unrelated transactions. The cost of a
 /// transaction is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is
-/// greater. Such a bundle is small enough to run on an async worker if its values are small.
+/// greater. Such a commit group is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a request without a snapshot. With this limit, the
 /// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
 /// allocate for each read.
 pub(crate) const INDEPENDENT_READS_MAX: usize = 30;
-/// The maximum number of concurrent reads for a bundle of transactions.
+/// The maximum number of concurrent reads for a commit group.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see
 /// `TransactionView::is_heavy`) each have a separate pool of this size.
@@ -72,7 +67,7 @@ pub(crate) const INLINE_TIME_STEPS: usize = 64;
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// The higher limit for values that commands only return or store again, as `EXPIRE` does.
 pub(crate) const INLINE_COPIED_BYTES_MAX: usize = 1 << 20;
-/// A bundle of transactions runs on an async worker thread only if it processes at most this many
+/// A commit group runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of messages in one commit. Their keys have space for four digits.
@@ -80,10 +75,12 @@ pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time
 /// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
-/// A bundle on busy keys waits for its clients' next commands, so that they can share one commit,
-/// but only if its own commit took at least this long. Timers cannot end a shorter wait in time.
+/// A commit group on busy keys waits for its clients' next commands, so that they can share one
+/// commit, but only if its own commit took at least this long. Timers cannot end a shorter wait in
+/// time.
 pub(crate) const SLOW_COMMIT_MS_MIN: u64 = 1;
-/// If those commands do not arrive in time, all bundles stop waiting for about this many commits.
+/// If those commands do not arrive in time, all commit groups stop waiting for about this many
+/// commits.
 pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
@@ -171,7 +168,7 @@ pub(crate) const REMINDERS_PER_PAGE_MIN: usize = 1_024;
 pub(crate) const REMINDERS_PER_DEADLINE: usize = 2;
 /// With more reminders at once, their transactions would delay those of the clients too much.
 pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 8_192;
-/// The number of reminders that one task handles. Their transactions fit into one bundle.
+/// The number of reminders that one task handles. Their transactions fit into one commit group.
 pub(crate) const REMINDERS_PER_TASK: usize = COMBINED_STEPS_MAX;
 /// The memory that is reserved for the transaction of a reminder. It covers an inline head of the
 /// usual size, and a larger head has a separate reservation.

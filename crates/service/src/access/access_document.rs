@@ -1,4 +1,4 @@
-//! The access document, which lists a store's tokens. It is stored as a single value alongside the
+//! The *access document* lists a store's tokens. It is stored as a single value alongside the
 //! entries, and it contains only the hash of each token's secret.
 
 use std::{collections::HashSet, num::NonZeroU32};

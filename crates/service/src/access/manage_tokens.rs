@@ -1,5 +1,5 @@
-//! Creates, lists and revokes tokens. The *access document* is the stored list of all tokens, and
-//! each change replaces it with a compare-and-swap on its revision.
+//! Creates, lists and revokes tokens. Each change replaces the
+//! [access document](crate::access::access_document) with a compare-and-swap on its revision.
 
 use std::{sync::Arc, time::Duration};
 

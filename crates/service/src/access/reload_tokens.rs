@@ -1,8 +1,8 @@
-//! Periodically reloads this node's cached copy of the *access document*, which is the stored list
-//! of all tokens.
+//! Periodically reloads this node's cached copy of the
+//! [access document](crate::access::access_document).
 //!
 //! The copy is *current* for `CACHE_TTL` after a linearizable read. If the copy is not current, the
-//! node falls back to a *stale* read of its local data, which may lack revocations. The cache is
+//! node falls back to a stale read of its local data, which may lack revocations. The cache is
 //! *unconfirmed* while only stale reads have succeeded since startup.
 
 use std::time::Duration;

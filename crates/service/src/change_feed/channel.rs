@@ -1,8 +1,9 @@
 //! The name of a Pub/Sub channel, and the keys that are derived from it.
 //!
 //! A message is stored under `pubsub:<channel>:<number>`, followed by a reserved suffix. A name
-//! that does not fit into a key is *shortened* to its beginning and a hash. The batch then also has
-//! the entry `pubsub:<hash>`, followed by that suffix, whose value is the whole name.
+//! that does not fit into a key is [shortened](crate::redis::long_names) like the name of a Redis
+//! key. The batch then also has the entry `pubsub:<hash>`, followed by that suffix, whose value is
+//! the whole name.
 
 use bytes::Bytes;
 use kvstore_types::{

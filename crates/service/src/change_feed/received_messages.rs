@@ -1,8 +1,7 @@
 //! Finds the published messages among a page of the change feed.
 //!
 //! A message is an entry whose key names its channel. Its batch can also contain *notes*: the whole
-//! name of a channel whose name is shortened in the key, and the *silence marker*, which means that
-//! the batch's ordinary keys are not messages.
+//! name of a channel whose name is shortened in the key, and the [silence marker](super::messages).
 
 use std::collections::HashMap;
 

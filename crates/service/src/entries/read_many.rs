@@ -1,7 +1,7 @@
 //! Reads multiple keys from one consistent snapshot.
 //!
-//! The entry of a *paged* hash is only a *head*, because its fields are stored separately. A read
-//! replaces the head with the whole hash as a JSON *document*.
+//! If an entry is the [head](crate::collections) of a hash, a read replaces it with the whole hash
+//! as a JSON object.
 
 use kvstore_storage::{Reservation, ReservedRead, StoreError};
 use kvstore_types::{

@@ -1,5 +1,4 @@
-//! Removes the name records of keys that no longer exist. A *name record* is a hidden entry with
-//! the original name of a Redis key that is stored under a shortened name (`long_names.rs`).
+//! Removes the [name records](super::long_names) of keys that no longer exist.
 //!
 //! The notification of a delete or an expiry still needs the name, so the collector gives the
 //! record a TTL instead of deleting it. The time for which the record then outlives its key is the

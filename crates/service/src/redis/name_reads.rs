@@ -1,5 +1,4 @@
-//! Reads the original names of listed keys. A Redis name that does not fit into a key is
-//! *shortened*, and the original is stored in a hidden *name record* (`long_names.rs`).
+//! Reads the original names of listed keys from their [name records](super::long_names).
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;

@@ -1,9 +1,8 @@
 //! The checks that enforce a caller's permissions on keys and ranges.
 //!
-//! A *grant* gives permissions for some key prefixes, or for all keys if it lists no prefix. Two
-//! kinds of keys are hidden from all clients: the keys of published messages, and *parts*, which
-//! hold the elements of large collections. The `reserve` permission lets a caller keep writing on a
-//! nearly full disk.
+//! Two kinds of keys are hidden from all clients: the keys of published messages, and the
+//! [parts](crate::collections) of collections. The `reserve` permission lets a caller keep writing
+//! on a nearly full disk.
 
 use kvstore_storage::SpaceClass;
 use kvstore_types::{Key, KeyRange, Mutation, WriteBatch};
@@ -45,8 +44,8 @@ impl Caller {
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         let name = key.as_str();
         if messages::is_reserved(name) || is_part(name) {
-            // The service itself builds some collections under a hidden key, the *staged head*,
-            // before they become visible. `may_stage` is set only for the service's own callers.
+            // The head of a staged collection is also a part (`collections/append/staging.rs`).
+            // `may_stage` is set only for the service's own callers.
             if self.may_stage && is_staged_head(name) {
                 return Ok(());
             }

@@ -1,7 +1,5 @@
 //! Defines `Caller`, an authenticated identity with its permissions and its rate limit.
 //! `caller/checks.rs` enforces the permissions.
-//!
-//! A *grant* gives permissions for some key prefixes, or for all keys if it lists no prefix.
 
 mod checks;
 

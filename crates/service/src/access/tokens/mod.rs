@@ -1,5 +1,6 @@
-//! Authenticates tokens against this node's cache of the *access document*, which is the stored
-//! list of all tokens. The *root token* comes from `KVSTORE_TOKEN` and is not in that list.
+//! Authenticates tokens against this node's cache of the
+//! [access document](crate::access::access_document). The *root token* comes from `KVSTORE_TOKEN`
+//! and is not in that document.
 //!
 //! Each node reloads the document frequently, so a token that is revoked on one node is rejected by
 //! all nodes within [`CACHE_TTL`]. A node that cannot read the document for that long accepts only

@@ -1,5 +1,4 @@
-//! One immutable version of a node's cached tokens. It is built from the *access document*, which
-//! is the stored list of all tokens.
+//! One immutable version of a node's cached tokens, which is built from the access document.
 //!
 //! A node that does not know which tokens have been revoked accepts them only for `/metrics`, which
 //! matters most during an outage.

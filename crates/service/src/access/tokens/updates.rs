@@ -1,5 +1,5 @@
-//! Updates a node's token cache after a read of the *access document*, which is the stored list of
-//! all tokens. A *stale* read returns this node's local data, which may lack revocations.
+//! Updates a node's token cache after a read of the access document. If that read was stale, the
+//! document may lack revocations.
 
 use std::time::{Duration, Instant};
 

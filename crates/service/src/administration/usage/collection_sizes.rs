@@ -1,6 +1,5 @@
-//! Measures the collections among a page of keys. The *head* of a collection is the entry under its
-//! key, which records its length and size. Only the heads, consumer groups and samples of large
-//! hashes are read.
+//! Measures the collections among a page of keys. A collection's [head](crate::collections) records
+//! its length and size, so only the heads, consumer groups and samples of large hashes are read.
 
 use std::sync::Arc;
 

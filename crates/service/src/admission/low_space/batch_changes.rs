@@ -1,8 +1,7 @@
 //! Compares all items of a batch with the stored entries, for the policy that applies on a nearly
 //! full disk.
 //!
-//! A large collection consists of a *head*, which is the entry under its key, and of hidden *parts*
-//! that hold its elements.
+//! A change of a paged [collection](crate::collections) writes both its head and some of its parts.
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{Consistency, Timestamp, WriteBatch};

@@ -1,8 +1,8 @@
-//! The rules by which a nearly full disk accepts a batch as an *exception*, because the batch helps
+//! The rules by which a nearly full disk accepts a batch as an exception, because the batch helps
 //! to drain a job queue.
 //!
 //! An exception's *cost* is added to one counter that all exceptions share. It is accepted only if
-//! it costs nothing or the counter is below its *allowance*. An `Essential` exception has the
+//! it costs nothing or the counter is below its allowance. An `Essential` exception has the
 //! larger allowance and needs less free space, so it fails last. A write *keeps a popped job* if
 //! rejecting it would lose a job that a worker has already taken from its queue.
 

@@ -1,6 +1,5 @@
 //! Estimates the size and the type of a key's value, for the policy that applies on a nearly full
-//! disk. A *paged* collection keeps its elements in separate entries, and its value records their
-//! size.
+//! disk. For a paged [collection](crate::collections), the size comes from its head.
 
 use kvstore_types::{CollectionKind, Entry, Item, MediaType};
 

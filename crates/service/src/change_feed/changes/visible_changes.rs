@@ -1,8 +1,8 @@
 //! Reads the changes from the store's feed that a watcher's client may see.
 //!
-//! Hidden keys are removed, such as the *parts* that hold the elements of large collections. A
-//! large hash appears in the feed without its fields, so its JSON object is *assembled* before the
-//! page is returned.
+//! Hidden keys are removed, such as the [parts](crate::collections) of collections. A large hash
+//! appears in the feed without its fields, so its JSON object is assembled before the page is
+//! returned.
 
 use std::time::Duration;
 

@@ -55,8 +55,8 @@ impl Session<'_> {
         });
         let first_key = first_hash.map(|entry| entry.key.clone());
 
-        // `FieldTtlListing::Head` returns the stored value (the *head*) of such a hash for any
-        // projection, which the search above relies on. A listing of headers must omit it.
+        // `FieldTtlListing::Head` returns the head of such a hash as its value for any projection,
+        // which the search above relies on. A listing of headers must omit it.
         if scan.projection == Projection::Header {
             for entry in &mut read.page.entries {
                 entry.value = None;

@@ -1,9 +1,9 @@
 //! Reads a page of a range without the entries that clients must not see. Every listing uses this
 //! module instead of [`Store::read_range`].
 //!
-//! Published messages are removed from the page. The *parts*, which hold the elements of large
-//! collections, occupy one contiguous key range. The two *sides* of that range are read separately,
-//! so the parts are never scanned.
+//! Published messages are removed from the page. The [parts](crate::collections) of collections
+//! occupy one contiguous key range. The two [sides](super::sides) of that range are read
+//! separately, so the parts are never scanned.
 
 use kvstore_storage::{ReservedRead, Store, StoreError};
 use kvstore_types::{Consistency, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX};

@@ -1,6 +1,5 @@
-//! Divides the range of a listing so that it leaves out the *parts*, which are the hidden entries
-//! that hold the elements of large collections. The parts occupy one contiguous range, so the other
-//! keys are on two *sides*:
+//! Divides the range of a listing so that it leaves out the [parts](crate::collections) of
+//! collections. The parts occupy one contiguous range, so the other keys are on two *sides*:
 //!
 //! ```text
 //! lower side ... BEFORE_PARTS | parts | AFTER_PARTS ... upper side
