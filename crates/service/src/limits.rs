@@ -42,17 +42,18 @@ pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 /// How long a follower may hold the leader's key locks.
 pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
-/// The maximum number of declared keys in a commit group. A single transaction may exceed it.
+/// The maximum number of declared keys in a transaction group. A single transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
-/// The maximum total cost of a commit group that combines unrelated transactions. The cost of a
-/// transaction is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is
-/// greater. Such a commit group is small enough to run on an async worker if its values are small.
+/// The maximum total cost of a transaction group that combines unrelated transactions. The cost of
+/// a transaction is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever
+/// is greater. Such a transaction group is small enough to run on an async worker if its values are
+/// small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a request without a snapshot. With this limit, the
 /// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
 /// allocate for each read.
 pub(crate) const INDEPENDENT_READS_MAX: usize = 30;
-/// The maximum number of concurrent reads for a commit group.
+/// The maximum number of concurrent reads for a transaction group.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see
 /// `TransactionView::is_heavy`) each have a separate pool of this size.
@@ -67,7 +68,7 @@ pub(crate) const INLINE_TIME_STEPS: usize = 64;
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// The higher limit for values that commands only return or store again, as `EXPIRE` does.
 pub(crate) const INLINE_COPIED_BYTES_MAX: usize = 1 << 20;
-/// A commit group runs on an async worker thread only if it processes at most this many
+/// A transaction group runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of messages in one commit. Their keys have space for four digits.
@@ -75,11 +76,11 @@ pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time
 /// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
-/// A commit group on busy keys waits for its clients' next commands, so that they can share one
+/// A transaction group on busy keys waits for its clients' next commands, so that they can share one
 /// commit, but only if its own commit took at least this long. Timers cannot end a shorter wait in
 /// time.
 pub(crate) const SLOW_COMMIT_MS_MIN: u64 = 1;
-/// If those commands do not arrive in time, all commit groups stop waiting for about this many
+/// If those commands do not arrive in time, all transaction groups stop waiting for about this many
 /// commits.
 pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
@@ -168,7 +169,7 @@ pub(crate) const REMINDERS_PER_PAGE_MIN: usize = 1_024;
 pub(crate) const REMINDERS_PER_DEADLINE: usize = 2;
 /// With more reminders at once, their transactions would delay those of the clients too much.
 pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 8_192;
-/// The number of reminders that one task handles. Their transactions fit into one commit group.
+/// The number of reminders that one task handles. Their transactions fit into one transaction group.
 pub(crate) const REMINDERS_PER_TASK: usize = COMBINED_STEPS_MAX;
 /// The memory that is reserved for the transaction of a reminder. It covers an inline head of the
 /// usual size, and a larger head has a separate reservation.

@@ -12,11 +12,11 @@ pub struct TimeLimits {
     /// How long a batch waits for the committer, or a request for a database connection. It is then
     /// reported as not applied.
     pub queue_wait: Duration,
-    /// How long a transaction that may block runs on an async worker. Once a bundle of transactions has
+    /// How long a transaction that may block runs on an async worker. Once a group of transactions has
     /// run there for twice this long, its remaining such transactions move to a blocking thread.
     pub inline: Duration,
-    /// After this time on a thread, a bundle postpones its remaining transactions that may block.
-    pub bundle: Duration,
+    /// After this time on a thread, a group postpones its remaining transactions that may block.
+    pub group: Duration,
     /// After this time, a pipeline commits its finished operations, because it holds the locks of all
     /// of them.
     pub pipeline: Duration,
@@ -36,7 +36,7 @@ impl TimeLimits {
         scan: Duration::from_millis(100),
         queue_wait: Duration::from_secs(5),
         inline: Duration::from_millis(1),
-        bundle: Duration::from_millis(100),
+        group: Duration::from_millis(100),
         pipeline: Duration::from_millis(250),
         transaction: Duration::from_secs(5),
         lock_wait: Duration::from_secs(10),
@@ -49,7 +49,7 @@ impl TimeLimits {
         scan: Duration::from_secs(20),
         queue_wait: Duration::from_secs(50),
         inline: Duration::from_secs(1),
-        bundle: Duration::from_secs(20),
+        group: Duration::from_secs(20),
         pipeline: Duration::from_secs(20),
         transaction: Duration::from_secs(50),
         lock_wait: Duration::from_secs(50),

@@ -9,7 +9,7 @@
 //! # Cache hits
 //!
 //! A hit is served without querying the backing store. Its validity is guaranteed by the *fence*, a
-//! record in the backing store (`crates/storage/src/backing_store.rs`). The fence is either open or
+//! record in the backing store (`crates/storage/src/store/backing_store.rs`). The fence is either open or
 //! closed, and nodes may use the cache only while it is open. Its *epoch* is a counter that
 //! increases whenever it opens or closes. The fence also names the Redis *instance* in use. An
 //! instance is one Redis process with its data. It is identified by the run ID of the process and a

@@ -69,10 +69,7 @@ use self::{
         bounds::RangeBy,
         combination::SetOperator::{Diff, Inter, Union},
     },
-    streams::{
-        groups,
-        read_options::{ReadCommand, StreamRead},
-    },
+    streams::groups,
 };
 use crate::{
     error::CommandError,
@@ -88,7 +85,9 @@ use crate::{
 };
 
 pub(crate) use self::{
-    keys::flush::flushed_databases, server::info::KeyCounts, streams::read_options as stream_reads,
+    keys::flush::flushed_databases,
+    server::info::KeyCounts,
+    streams::read_options::{ReadCommand, StreamRead},
 };
 
 pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =

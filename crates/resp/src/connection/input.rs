@@ -67,7 +67,8 @@ impl InputLimits {
     }
 }
 
-// These methods fill their buffers in place, because returning them would copy them for every command.
+// These methods fill their buffers in place, because returning them would copy them for every
+// command.
 impl ParsedCommands {
     /// Parses commands until one is incomplete or invalid, or the iteration has reached its limits.
     #[inline]

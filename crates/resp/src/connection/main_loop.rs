@@ -87,6 +87,13 @@ impl<'a> RespConnection<'a> {
         }
     }
 
+    /// Runs the connection's main loop. Returns `Ok` if the server closes the connection and the
+    /// client has yet to read the last reply.
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would store its arguments twice for as long as the connection is \
+            idle"
+    )]
     pub(super) fn serve(
         &mut self,
         tracker: &RequestTracker,

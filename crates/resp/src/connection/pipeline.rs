@@ -166,7 +166,8 @@ impl RespConnection<'_> {
         CommandRun::take(preview, requests, metered_max)
     }
 
-    /// Executes or rejects a run. If the rate limit admits only its first commands, this shortens it.
+    /// Executes or rejects a run. If the rate limit admits only its first commands, this shortens
+    /// it.
     async fn try_run(
         &mut self,
         first: &RespRequest<'_>,

@@ -40,8 +40,8 @@ pub(super) struct CommandRun {
 }
 
 impl CommandRun {
-    /// Returns the run at the start of `requests`. It has at least one command and at most `metered_max` that count
-    /// toward the rate limit.
+    /// Returns the run at the start of `requests`. It has at least one command and at most
+    /// `metered_max` that count toward the rate limit.
     pub(super) fn take(
         mut preview: ConnectionPreview,
         requests: &[RespRequest<'_>],

@@ -29,7 +29,8 @@ impl RespServer {
     /// blocking commands, and closes each connection with its next reply. Once `drain` is canceled
     /// too, it closes the remaining connections within the configured time limit. Returns the number
     /// of connections that were closed forcibly.
-    // The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
+    // The future is boxed, because an `async fn` would be compiled again by each crate that awaits
+    // it.
     pub fn listen(
         self,
         listener: TcpListener,

@@ -17,10 +17,10 @@ use crate::{
     handler::{
         call::CommandCall,
         command::{CommandContext, CommandResult},
-        memory_meter::MemoryMeter,
         properties::CommandKind,
     },
     limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX, RUN_KEYS_MAX},
+    node::memory_meter::MemoryMeter,
     protocol::reply::Reply,
 };
 

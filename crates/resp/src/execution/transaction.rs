@@ -28,11 +28,10 @@ use super::{
 };
 use crate::{
     commands::COMMAND_TABLE,
-    data::databases::DatabaseNumber,
+    data::{databases::DatabaseNumber, deadline::Deadline},
     error::{ABANDONED, CommandError},
     handler::{
         command::{CommandContext, CommandResult},
-        deadline::Deadline,
         properties::CommandFlag,
         run_state::{CommandOrigin, RemovalBatch, RunState},
     },

@@ -75,13 +75,7 @@ impl CommandContext<'_> {
     /// because every loop over keys calls it.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
-
-        // If the name is stored unchanged, reuse the key that the view has already built.
-        let is_verbatim = self.client.database.number() == 0 && name.is_ascii();
-        match self.view.next_key(name) {
-            Some(key) if is_verbatim => Ok(key),
-            _ => self.client.database.key(name),
-        }
+        self.client.database.key(name)
     }
 
     /// A long Redis name is shortened to form its key. This makes the commit store the original

@@ -10,5 +10,3 @@ mod spec;
 pub(crate) mod subcommands;
 pub(crate) mod table;
 mod tracked_reads;
-
-pub(crate) use crate::{data::deadline, node::memory_meter};

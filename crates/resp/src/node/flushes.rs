@@ -1,6 +1,6 @@
 //! Tracks the flushes that run outside a transaction, so that waiting flushes share their work.
 //!
-//! A *pass* lists the keys once, and deletes them in batches (`execution/flush_task.rs`). A flush
+//! A *pass* lists the keys once, and deletes them in batches (`execution/removals/flush_task.rs`). A flush
 //! cannot join a running pass, which may have gone past keys that were written since. All flushes
 //! of one token and database that arrive during a pass share the next one instead. A client that
 //! keeps retrying therefore never has two passes running at once.

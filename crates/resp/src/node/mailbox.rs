@@ -62,7 +62,7 @@ impl MailboxEntry {
 pub(crate) struct MessageRoute {
     pub(crate) kind: SubscriptionKind,
     pub(crate) name: Bytes,
-    /// The number of the connection's barriers (`connection/barriers.rs`) that precede the
+    /// The number of the connection's barriers (`connection/subscriber/barriers.rs`) that precede the
     /// subscription's confirmation. Its messages are held back until all of them have been passed.
     pub(crate) barriers: u64,
     pub(crate) is_cancelled: AtomicBool,

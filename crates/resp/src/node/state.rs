@@ -75,7 +75,7 @@ pub(crate) struct RespNode {
     pub(crate) monitors: Monitors,
     /// Disconnects the clients while this cluster node cannot serve.
     pub(crate) outage: OutageMonitor,
-    /// Whether the clients must move to other nodes (`connection/release.rs`).
+    /// Whether the clients must move to other nodes (`connection/closing/`).
     pub(crate) is_stopping: AtomicBool,
     /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
     pub(crate) first_client_id: u64,

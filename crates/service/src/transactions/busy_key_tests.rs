@@ -77,7 +77,8 @@ impl BusyFixture {
         Self { transactions: TransactionManager::new(service(store.clone())), store, writes }
     }
 
-    /// Submits a transaction, and returns once it is queued. It declares all the keys and uses the first one.
+    /// Submits a transaction, and returns once it is queued. It declares all the keys and uses the
+    /// first one.
     async fn submit(
         &self,
         names: &str,

@@ -2,9 +2,9 @@
 //! conflicting. Queues chosen by a key's hash would not be enough, because a transaction can have
 //! several keys.
 //!
-//! A transaction gets all of its keys at once, and never overtakes an earlier transaction
-//! that shares a key. For example, while `a` is locked, a transaction for `a` and `b` waits, and so does a
-//! later transaction for only `b`. Unlocking `a` returns both transactions as one list.
+//! A transaction gets all of its keys at once, and never overtakes an earlier transaction that
+//! shares a key. For example, while `a` is locked, a transaction for `a` and `b` waits, and so does
+//! a later transaction for only `b`. Unlocking `a` returns both transactions as one list.
 //!
 //! A *plain write* is a write outside a transaction. It takes no locks, and only waits for the
 //! current holders of its keys.
@@ -26,7 +26,8 @@ use crate::limits::GROUP_KEYS_MAX;
 
 /// A transaction that can wait for key locks.
 pub(super) trait LockRequest {
-    /// Returns the transaction's ID from `KeyLocks::next_id`, which determines its position in the queue.
+    /// Returns the transaction's ID from `KeyLocks::next_id`, which determines its position in the
+    /// queue.
     fn id(&self) -> u64;
     fn keys(&self) -> impl Iterator<Item = &Key>;
     fn mode(&self) -> SchedulingMode;
@@ -43,8 +44,8 @@ pub(super) struct KeyLocks<J> {
     next_id: AtomicU64,
 }
 
-/// Lists of transactions that have left the queue and now hold their locks. The caller must run each list
-/// and then unlock its keys. The lists share no keys.
+/// Lists of transactions that have left the queue and now hold their locks. The caller must run
+/// each list and then unlock its keys. The lists share no keys.
 pub(super) type ReadyLists<J> = Vec<Vec<J>>;
 
 pub(super) enum LockOutcome<J> {
@@ -58,7 +59,8 @@ pub(super) enum LockOutcome<J> {
 pub(super) enum QueueCheck<J> {
     /// The queue is empty, so it no longer has a watcher.
     Empty,
-    /// The `overdue` transactions have been removed, and the `ready` transactions have waited only for them.
+    /// The `overdue` transactions have been removed, and the `ready` transactions have waited only
+    /// for them.
     Checked { overdue: Vec<J>, ready: ReadyLists<J> },
 }
 
@@ -92,7 +94,8 @@ impl<J: LockRequest> KeyLocks<J> {
         }
     }
 
-    /// Locks more keys for a running transaction if all of them are free, and returns whether they were.
+    /// Locks more keys for a running transaction if all of them are free, and returns whether they
+    /// were.
     pub(super) fn try_lock(&self, keys: &[Key]) -> bool {
         let mut table = self.table();
         let are_free = keys.iter().all(|key| table.is_free(key));
@@ -154,8 +157,9 @@ impl<J: LockRequest> KeyLocks<J> {
         keys.any(|key| table.is_locked(key))
     }
 
-    /// Returns a token for each of these keys that is locked, on which a plain write can wait. It is
-    /// canceled when the current holder unlocks the key, even if another transaction then takes over.
+    /// Returns a token for each of these keys that is locked, on which a plain write can wait. It
+    /// is canceled when the current holder unlocks the key, even if another transaction then takes
+    /// over.
     pub(super) fn releases_of<'a>(
         &self,
         keys: impl Iterator<Item = &'a Key>,
@@ -371,8 +375,8 @@ mod tests {
         names.split(' ').map(|name| Key::new(name).unwrap()).collect()
     }
 
-    /// Creates locks in which `held` is locked and the given transactions are waiting. The transactions are
-    /// numbered from 0.
+    /// Creates locks in which `held` is locked and the given transactions are waiting. The
+    /// transactions are numbered from 0.
     fn locks(held: &str, waiting: &[(&str, SchedulingMode)]) -> KeyLocks<TestLockRequest> {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));

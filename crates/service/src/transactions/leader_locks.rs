@@ -108,8 +108,8 @@ impl LentLocks {
     }
 
     fn lend(&self, id: u64, locks: Loan) {
-        // A repeated request replaces earlier locks. Dropping their guard starts other transactions, so the
-        // variable keeps the guard until the mutex has been released.
+        // A repeated request replaces earlier locks. Dropping their guard starts other
+        // transactions, so the variable keeps the guard until the mutex has been released.
         let _repeated = self.lent().insert(id, locks);
     }
 

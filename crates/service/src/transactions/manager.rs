@@ -151,7 +151,8 @@ impl TransactionManager {
                 }
             }
             LockOutcome::Queued => {
-                // The holder of the locks may be waiting for more transactions to share the next commit.
+                // The holder of the locks may be waiting for more transactions to share the next
+                // commit.
                 self.service.transactions.returning.record_arrival();
                 watch_lock_queue(&self.service);
             }
@@ -159,7 +160,8 @@ impl TransactionManager {
     }
 
     async fn start_arrivals(self) {
-        // Tokio resumes this task after the other ready tasks, which may add their transactions first.
+        // Tokio resumes this task after the other ready tasks, which may add their transactions
+        // first.
         tokio::task::yield_now().await;
 
         let mut transactions = self.service.transactions.arrivals.take();

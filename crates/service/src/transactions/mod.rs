@@ -10,14 +10,14 @@
 //!    them in arrival order (`KeyLocks`).
 //! 2. **Group.** Transactions that leave the lock queue together and share keys form a queued
 //!    [group]. Short ones that are ready at the same time are merged into a combined group.
-//! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a cache
-//!    miss on a declared key repeats nothing.
-//! 4. **Execute.** The closures run in order, and one that fails or is interrupted is rolled back. The
-//!    `SchedulingMode` of each `Transaction` says whether they need a thread.
+//! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a
+//!    cache miss on a declared key repeats nothing.
+//! 4. **Execute.** The closures run in order, and one that fails or is interrupted is rolled back.
+//!    The `SchedulingMode` of each `Transaction` says whether they need a thread.
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
-//!    unchanged. Writes outside transactions, including the batches that followers forward, first wait
-//!    for the locks at the write gate (`state.rs`). A conflict therefore needs a write that has passed
-//!    that gate already, or one that another node commits itself.
+//!    unchanged. Writes outside transactions, including the batches that followers forward, first
+//!    wait for the locks at the write gate (`state.rs`). A conflict therefore needs a write that
+//!    has passed that gate already, or one that another node commits itself.
 //!
 //! Steps 3 to 5 are one attempt (`group/attempt.rs`). It gives each transaction one outcome, from
 //! which `transaction.rs` chooses the next step. A transaction that runs again starts from the
@@ -37,11 +37,11 @@
 //! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined transactions that wrote nothing. |
 //!
 //! A requeued transaction returns to its old place in the lock queue. The rest of its group commits
-//! first, which is safe because a connection has only one transaction at a time. Separated transactions keep
-//! their locks and their order. A combined group becomes its original groups (`Split`), and the
-//! transactions of a queued group run one after another (`RunInTurn`). A full disk accepts a batch that
-//! only deletes, pops or trims (`low_space/mod.rs`), so in the end only the transactions that add data
-//! fail.
+//! first, which is safe because a connection has only one transaction at a time. Separated
+//! transactions keep their locks and their order. A combined group becomes its original groups
+//! (`Split`), and the transactions of a queued group run one after another (`RunInTurn`). A full
+//! disk accepts a batch that only deletes, pops or trims (`low_space/mod.rs`), so in the end only
+//! the transactions that add data fail.
 //!
 //! If a transaction gives up or fails, its caller chooses a fallback. A write that may have been
 //! applied is never repeated. A transaction that must run on a follower borrows the leader's locks

@@ -10,9 +10,9 @@
 //! at most as long as the commit did. If a wait reaches this limit, waiting is paused, so
 //! all groups skip the wait for a while.
 //!
-//! The number of expected transactions is kept in quarters of a transaction, so that it stays an integer. For
-//! example, a group of 8 transactions adds 24 quarters in `expect`. Each `record_arrival` subtracts 4, so
-//! the sixth arrival ends the wait.
+//! The number of expected transactions is kept in quarters of a transaction, so that it stays an
+//! integer. For example, a group of 8 transactions adds 24 quarters in `expect`. Each
+//! `record_arrival` subtracts 4, so the sixth arrival ends the wait.
 
 use std::{
     sync::{
@@ -54,7 +54,8 @@ impl ReturningClients {
         }
     }
 
-    /// Call this before replying to the transactions of a commit. Returns the wait, if it is worth trying.
+    /// Call this before replying to the transactions of a commit. Returns the wait, if it is worth
+    /// trying.
     pub(super) fn expect(
         &self,
         transactions: usize,

@@ -55,7 +55,8 @@ pub(super) enum TransactionEnd {
     Failed(ServiceError),
 }
 
-/// Where and with which other transactions a transaction runs. A transaction only ever moves down this list.
+/// Where and with which other transactions a transaction runs. A transaction only ever moves down
+/// this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SchedulingMode {
     /// It is known to be short, so it has no time limit and never waits behind scripts for a thread.
@@ -107,7 +108,8 @@ pub(super) enum AttemptOutcome {
     /// - The group read without waiting for this node to catch up with the cluster. Only a commit
     ///   can validate such reads, but the group has nothing to write.
     Invalidated,
-    /// The transaction must wait for a read, or its group ran out of time before the transaction began.
+    /// The transaction must wait for a read, or its group ran out of time before the transaction
+    /// began.
     NeedsThread,
     /// The transaction has exceeded the time limit for one execution.
     TooSlow,
@@ -133,11 +135,11 @@ enum NextStep {
     Retry,
     /// Return to the transaction's original place in the lock queue.
     Requeue(SchedulingMode),
-    /// Leave a combined group. The transaction's original single or queued group continues at once on its
-    /// own, and keeps its locks.
+    /// Leave a combined group. The transaction's original single or queued group continues at once
+    /// on its own, and keeps its locks.
     Split,
-    /// Run with a commit of its own after the earlier transactions of the group. The group keeps all of
-    /// its locks meanwhile.
+    /// Run with a commit of its own after the earlier transactions of the group. The group keeps
+    /// all of its locks meanwhile.
     RunInTurn,
 }
 
@@ -350,7 +352,8 @@ fn outcome_after_rollback(
         None if time_limit.is_some_and(|limit| Instant::now() >= limit) => {
             Some(AttemptOutcome::TooSlow)
         }
-        // The closure's own error is its result, which is valid once the commit has checked its reads.
+        // The closure's own error is its result, which is valid once the commit has checked its
+        // reads.
         None => None,
     }
 }
@@ -417,9 +420,9 @@ fn after_group_failure(
     NextStep::Fail(error.clone())
 }
 
-/// Returns whether some transactions may succeed if they run separately. For example, a full disk still
-/// accepts a delete, and a store error such as corruption may concern only one key. Nothing was
-/// applied after these errors, so the transactions can safely run again.
+/// Returns whether some transactions may succeed if they run separately. For example, a full disk
+/// still accepts a delete, and a store error such as corruption may concern only one key. Nothing
+/// was applied after these errors, so the transactions can safely run again.
 fn may_spare_some_transactions(error: &ServiceError) -> bool {
     error.may_succeed_in_parts() || matches!(error, ServiceError::Store(_))
 }

@@ -1,5 +1,5 @@
 // @ts-check
-// Recognizes the output of other tools that is a valid map of keys to values, by the rules of `crates/transfer/src/import/wrapped_map.rs`.
+// Recognizes the output of other tools that is a valid map of keys to values, by the rules of `crates/transfer/src/import/detect/wrapped_map.rs`.
 
 import { members } from "../json.js";
 

@@ -1,5 +1,5 @@
 //! `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`. They only read and change the
-//! connection's settings, which `connection/tracking.rs` then puts into effect.
+//! connection's settings, which `connection/tracking/` then puts into effect.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use kvstore_service::{Caller, Collection, ReadRequirement, Session, ViewError, f
 use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
 
 use crate::{
-    commands::stream_reads::{ReadCommand, StreamRead},
+    commands::{ReadCommand, StreamRead},
     connection::request::RespRequest,
     data::databases::DatabaseNumber,
     error::CommandError,

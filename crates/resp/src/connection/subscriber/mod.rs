@@ -83,7 +83,7 @@ impl Subscriber {
         kind: SubscriptionKind,
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
-        let RunContext { node, session, caller } = context;
+        let RunContext { node, session, .. } = context;
         self.check_subscriptions(context, kind, names)?;
         let names = names
             .iter()

@@ -24,11 +24,10 @@ use crate::{
     error::{ABANDONED, CommandError},
     handler::{
         call::CommandCall,
-        memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind},
     },
     limits::{ARGUMENT_BYTES, RUN_KEYS_MAX},
-    node::state::RespNode,
+    node::{memory_meter::MemoryMeter, state::RespNode},
 };
 
 /// Keeps the values that a read has loaded, for its later slices. They stay reserved while their

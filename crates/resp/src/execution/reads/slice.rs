@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
+    data::deadline::Deadline,
     error::CommandError,
     execution::{
         known_failures::KnownFailures,
@@ -21,7 +22,6 @@ use crate::{
     handler::{
         call::CommandCall,
         command::{CommandContext, CommandResult},
-        deadline::Deadline,
         properties::CommandKind,
         run_state::RunState,
     },

@@ -1,6 +1,6 @@
-//! The tree pages that a transaction group on a busy key passes on to the next one, if the store is remote. Every
-//! change to a tree also changes its head, so they are current if the head still has the same revision.
-//! Producers that share a queue on PostgreSQL need this.
+//! The tree pages that a transaction group on a busy key passes on to the next one, if the store is
+//! remote. Every change to a tree also changes its head, so they are current if the head still has
+//! the same revision. Producers that share a queue on PostgreSQL need this.
 
 use foldhash::HashMap;
 use kvstore_types::{Applied, Key, Revision, WriteBatch};

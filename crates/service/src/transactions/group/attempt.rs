@@ -45,7 +45,8 @@ pub(super) enum Verdict {
     Accepted,
     /// These keys have changed since they were read, so nothing was written.
     KeysChanged(HashSet<Key>),
-    /// Nothing was written, and some transactions have failed. The other transactions must run again.
+    /// Nothing was written, and some transactions have failed. The other transactions must run
+    /// again.
     SomeTransactionsFailed,
 }
 
@@ -70,8 +71,9 @@ impl TransactionGroup {
         let changes =
             match choose_pool(&self.service.transactions.threads, &view, &self.transactions) {
                 None => execute_all(view, &mut self.transactions),
-                // A combined group joins transactions that share no keys. A transaction must not wait for a thread
-                // that only unrelated transactions need, so the group has to be split.
+                // A combined group joins transactions that share no keys. A transaction must not
+                // wait for a thread that only unrelated transactions need, so the group has to be
+                // split.
                 Some(_) if self.kind == GroupKind::Combined => {
                     return Ok(AttemptOutcome::CannotShare);
                 }
@@ -84,8 +86,9 @@ impl TransactionGroup {
                 }
             };
 
-        // An outcome normally applies to the whole group, but running the transactions can give a transaction its
-        // own outcome. Such transactions take their next step now, before the commit.
+        // An outcome normally applies to the whole group, but running the transactions can give a
+        // transaction its own outcome. Such transactions take their next step now, before the
+        // commit.
         self.take_steps_for_own_outcomes();
         if self.transactions.is_empty() {
             // No transaction is left to receive this outcome, and nothing has been written.
@@ -190,8 +193,8 @@ impl TransactionGroup {
         }
     }
 
-    /// Gives the view the pages of the previous commit. The transactions on paged collections move to
-    /// a slower mode, because their work is not known in advance.
+    /// Gives the view the pages of the previous commit. The transactions on paged collections move
+    /// to a slower mode, because their work is not known in advance.
     fn prepare_for_paged_collections(&mut self, view: &mut TransactionView) {
         if let Some(handover) = &mut self.handover
             && let Some(pages) = handover.take_pages()
@@ -340,8 +343,8 @@ impl TransactionGroup {
         SpaceClaim { class: space_class(&self.transactions, batch), is_divisible }
     }
 
-    /// Marks the batch if another group is likely to follow, and adds the receipts of the transactions
-    /// that other nodes have forwarded.
+    /// Marks the batch if another group is likely to follow, and adds the receipts of the
+    /// transactions that other nodes have forwarded.
     fn complete_batch(&mut self, mut batch: WriteBatch) -> Arc<WriteBatch> {
         if let Some(handover) = &mut self.handover {
             batch = handover.announce_successor(batch);
@@ -355,7 +358,8 @@ impl TransactionGroup {
         Arc::new(batch.with_receipts(receipts).with_request_count(self.transactions.len()))
     }
 
-    /// Tells the transactions of their commit, and keeps the pages of collections for the next group.
+    /// Tells the transactions of their commit, and keeps the pages of collections for the next
+    /// group.
     fn record_commit(&mut self, batch: &Arc<WriteBatch>, applied: &Applied, pages: CheckedPages) {
         for audit in self.transactions.iter().flat_map(|transaction| &transaction.usage().audits) {
             audit.log_commit(batch, applied);
@@ -371,8 +375,8 @@ impl TransactionGroup {
         }
     }
 
-    /// Fails only the forwarded transactions if this node is no longer the leader, so that their nodes repeat
-    /// them. Any other error concerns the whole group.
+    /// Fails only the forwarded transactions if this node is no longer the leader, so that their
+    /// nodes repeat them. Any other error concerns the whole group.
     fn handle_write_error(&mut self, error: ServiceError) -> Result<Verdict, ServiceError> {
         let has_lost_leadership =
             error.is_unavailable() && error.reason() == Some(RejectionReason::NoLeader);
@@ -393,13 +397,15 @@ impl TransactionGroup {
 }
 
 /// Returns the distinct declared keys that must be read, each with a projection that satisfies all
-/// transactions. The keys whose values are needed come first, and the digest of the libraries comes last.
+/// transactions. The keys whose values are needed come first, and the digest of the libraries comes
+/// last.
 pub(super) fn declared_reads(transactions: &[BoxedTransaction]) -> Vec<(&Key, Projection)> {
     let count = transactions.iter().map(|transaction| transaction.spec().keys.len()).sum();
     let mut reads = Vec::with_capacity(count);
     let mut seen = HashSet::with_capacity(count);
 
-    // If one transaction needs a key's value and another only its header, the first pass adds the key.
+    // If one transaction needs a key's value and another only its header, the first pass adds the
+    // key.
     for projection in [Projection::Full, Projection::Header] {
         for (key, requirement) in declared_keys(transactions) {
             if requirement.projection() == Some(projection) && seen.insert(key) {
@@ -462,14 +468,16 @@ fn execute_all(
     mut view: Box<TransactionView>,
     transactions: &mut [BoxedTransaction],
 ) -> PendingCommit {
-    // A group holds the locks of all its transactions, so one slow transaction would delay the clients of the others.
+    // A group holds the locks of all its transactions, so one slow transaction would delay the
+    // clients of the others.
     let limits = view.time_limits();
     let limit = if view.is_on_thread() { limits.group } else { 2 * limits.inline };
     let mut now = Instant::now();
     let group_end = if transactions.len() > 1 { Some(now + limit) } else { None };
 
     for (index, transaction) in transactions.iter_mut().enumerate() {
-        // Quick transactions on an async worker take so little time that they share one clock reading.
+        // Quick transactions on an async worker take so little time that they share one clock
+        // reading.
         let may_be_slow = transaction.mode() != SchedulingMode::Quick || view.is_on_thread();
         if index > 0 && may_be_slow {
             now = Instant::now();

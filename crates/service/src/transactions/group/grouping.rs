@@ -25,8 +25,8 @@ pub(super) enum Combining {
     Forbidden,
 }
 
-/// Forms the groups of transactions that have left the lock queue together. Only transactions that are expected to
-/// be short share a group with transactions for other keys.
+/// Forms the groups of transactions that have left the lock queue together. Only transactions that
+/// are expected to be short share a group with transactions for other keys.
 pub(super) fn group_released(
     transactions: Vec<BoxedTransaction>,
     combining: Combining,
@@ -39,7 +39,7 @@ pub(super) fn group_released(
         let needs_thread = connected.iter().any(|transaction| transaction.mode().needs_thread());
         let is_short = !needs_thread && steps <= COMBINED_STEPS_MAX;
         if is_short && combining == Combining::Allowed {
-            short_groups.add(group, steps);
+            short_groups.add(connected, steps);
         } else {
             groups.push((GroupKind::Queued, connected));
         }
@@ -70,8 +70,8 @@ impl ShortGroups {
     }
 }
 
-/// Removes the transactions for one combined group from the end of `transactions`, which have arrived together and
-/// share no keys.
+/// Removes the transactions for one combined group from the end of `transactions`, which have
+/// arrived together and share no keys.
 pub(in crate::transactions) fn take_combined(
     transactions: &mut Vec<BoxedTransaction>,
 ) -> Vec<BoxedTransaction> {
@@ -89,8 +89,9 @@ pub(in crate::transactions) fn take_combined(
     transactions.split_off(transactions.len().saturating_sub(count.max(1)))
 }
 
-/// Returns whether the batch of a combined group has a larger size class than one of its transactions. That
-/// transaction would then wait behind bulk writes only because of an unrelated command.
+/// Returns whether the batch of a combined group has a larger size class than one of its
+/// transactions. That transaction would then wait behind bulk writes only because of an unrelated
+/// command.
 pub(super) fn delays_smaller_transaction(
     batch: &WriteBatch,
     transactions: &[BoxedTransaction],
@@ -114,10 +115,11 @@ fn steps_of(transaction: &BoxedTransaction) -> usize {
     transaction.spec().steps.max(transaction.spec().keys.len())
 }
 
-/// Divides transactions into as many lists as possible that share no keys. Each list keeps its order.
+/// Divides transactions into as many lists as possible that share no keys. Each list keeps its
+/// order.
 pub(super) fn split_by_keys<J: LockRequest>(transactions: Vec<J>) -> Vec<Vec<J>> {
-    // A union-find forest of transaction indexes. Each transaction starts as its own root, and the root of a list
-    // is its first transaction.
+    // A union-find forest of transaction indexes. Each transaction starts as its own root, and the
+    // root of a list is its first transaction.
     let mut parents = Vec::from_iter(0..transactions.len());
     let mut first_users = HashMap::new();
     for (index, transaction) in transactions.iter().enumerate() {

@@ -48,7 +48,8 @@ pub(super) fn start_released(
     }
 }
 
-/// Ends overdue transactions for as long as any transaction waits for locks, so that no transaction needs its own timer.
+/// Ends overdue transactions for as long as any transaction waits for locks, so that no transaction
+/// needs its own timer.
 pub(in crate::transactions) fn watch_lock_queue(service: &Arc<Service>) {
     if service.transactions.locks.try_become_watcher() {
         tokio::spawn(end_overdue_transactions(Arc::clone(service)));

@@ -73,7 +73,8 @@ impl TransactionGroup {
         self
     }
 
-    /// Each group is a separate task, so a client that disconnects does not stop the other transactions.
+    /// Each group is a separate task, so a client that disconnects does not stop the other
+    /// transactions.
     pub(super) fn spawn(self) {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(self.run());
@@ -84,7 +85,8 @@ impl TransactionGroup {
         if let Some(owner) =
             self.transactions.first_mut().and_then(|transaction| transaction.take_lock_owner())
         {
-            // The transaction only wants the locks. They are released when its owner drops the group.
+            // The transaction only wants the locks. They are released when its owner drops the
+            // group.
             let _ = owner.send(Box::new(self));
             return;
         }
@@ -114,23 +116,25 @@ impl TransactionGroup {
         }
     }
 
-    /// A `Queued` group consists of transactions that left the lock queue together. Once only one remains,
-    /// the group becomes `Single`, so that `next_step` treats it like any transaction that runs alone.
+    /// A `Queued` group consists of transactions that left the lock queue together. Once only one
+    /// remains, the group becomes `Single`, so that `next_step` treats it like any transaction that
+    /// runs alone.
     fn become_single_if_one_transaction_is_left(&mut self) {
         if self.transactions.len() == 1 && self.kind == GroupKind::Queued {
             self.kind = GroupKind::Single;
         }
     }
 
-    /// Makes the next of the transactions that run one at a time the current transaction, with a fresh read.
+    /// Makes the next of the transactions that run one at a time the current transaction, with a
+    /// fresh read.
     fn start_next_in_turn(&mut self) {
         self.transactions.extend(self.in_turn.pop_front());
         self.source = ReadSource::Store;
     }
 
-    /// Returns whether this node is a follower on which a transaction's write has conflicted. A group's
-    /// locks only exclude the transactions of this node, so the leader's clients could cause a conflict in
-    /// every attempt unless the leader locks the keys too.
+    /// Returns whether this node is a follower on which a transaction's write has conflicted. A
+    /// group's locks only exclude the transactions of this node, so the leader's clients could
+    /// cause a conflict in every attempt unless the leader locks the keys too.
     fn needs_leader_locks(&self) -> bool {
         self.transactions.iter().any(|transaction| transaction.has_conflicting_write())
             && self.service.is_follower()

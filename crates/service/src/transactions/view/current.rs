@@ -25,7 +25,8 @@ pub(super) struct CurrentTransaction {
 #[derive(Default)]
 pub(in crate::transactions) struct KeyUsage {
     pub(in crate::transactions) keys: SmallVec<[Key; 2]>,
-    /// Whether the transaction read any key. A transaction that only overwrites keys cannot conflict.
+    /// Whether the transaction read any key. A transaction that only overwrites keys cannot
+    /// conflict.
     pub(in crate::transactions) has_read: bool,
     /// The number of writes, including those that were rolled back.
     pub(in crate::transactions) writes: usize,
@@ -37,7 +38,8 @@ pub(in crate::transactions) struct KeyUsage {
     pub(in crate::transactions) audits: Vec<DeletionAudit>,
     /// Receives the revision if the transaction commits alone.
     pub(in crate::transactions) revision_receiver: Option<CommitRevisions>,
-    /// Whether the transaction may have seen the pending writes of an earlier transaction in its group.
+    /// Whether the transaction may have seen the pending writes of an earlier transaction in its
+    /// group.
     pub(super) may_see_others: bool,
 }
 

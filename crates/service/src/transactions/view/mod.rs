@@ -175,7 +175,8 @@ impl TransactionView {
     /// # Errors
     /// Fails on an async worker. The transaction is then rolled back and runs again on a thread.
     pub fn require_thread(&mut self) -> Result<(), ViewError> {
-        // An empty read has no effect on a thread, and it interrupts a transaction on an async worker.
+        // An empty read has no effect on a thread, and it interrupts a transaction on an async
+        // worker.
         self.reader.wait_for(async { Ok(()) })
     }
 
@@ -353,8 +354,9 @@ impl TransactionView {
         self.reader.set_runtime(runtime);
     }
 
-    /// Like [`Self::is_heavy`], for operations that only copy the values of keys other than `parsed`.
-    /// That keeps `EXPIRE` of large values on the async worker, where many of them share a commit.
+    /// Like [`Self::is_heavy`], for operations that only copy the values of keys other than
+    /// `parsed`. That keeps `EXPIRE` of large values on the async worker, where many of them share
+    /// a commit.
     pub(super) fn is_heavy_write<'a>(
         &self,
         steps: usize,
@@ -399,9 +401,9 @@ impl TransactionView {
         self.reader.take_interruption()
     }
 
-    /// If a transaction has only read one stored entry, removes that read from the commit and returns
-    /// `true`. Such a read is already linearizable, so it does not have to wait for the commit. That
-    /// matters for scripts that only read, beside writes to a slow disk.
+    /// If a transaction has only read one stored entry, removes that read from the commit and
+    /// returns `true`. Such a read is already linearizable, so it does not have to wait for the
+    /// commit. That matters for scripts that only read, beside writes to a slow disk.
     pub(super) fn try_detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
         // The transaction has written, or may have seen an earlier one's uncommitted write.

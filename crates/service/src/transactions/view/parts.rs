@@ -104,7 +104,8 @@ impl TransactionView {
         &mut self.page_cache
     }
 
-    /// Declares that the view uses pages that it has not read itself, so their heads need validation.
+    /// Declares that the view uses pages that it has not read itself, so their heads need
+    /// validation.
     pub(crate) const fn depend_on_heads(&mut self) {
         self.validation.record_part_read();
     }

@@ -155,8 +155,8 @@ impl StoreReader {
 
         let entry = match ready {
             Some(Ok(entry)) if self.is_on_thread() || is_small(entry.as_ref()) => entry,
-            // After an error or a large value, `block_on` interrupts a transaction on an async worker. On a
-            // thread, it records the error.
+            // After an error or a large value, `block_on` interrupts a transaction on an async
+            // worker. On a thread, it records the error.
             Some(result) => block_on(&self.runtime, &mut self.interruption, async { result })?,
             None => {
                 self.slow_reads += 1;

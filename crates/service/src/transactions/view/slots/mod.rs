@@ -76,7 +76,8 @@ impl Slots {
         Some((index, self.slots.get_mut(index)?))
     }
 
-    /// Adds a slot unless the key has one, and returns whether it did. This hashes the key only once.
+    /// Adds a slot unless the key has one, and returns whether it did. This hashes the key only
+    /// once.
     pub(super) fn add_if_new(&mut self, key: &Key) -> bool {
         if self.is_first(key) {
             return false;
@@ -304,8 +305,8 @@ impl KeySlot {
         }
     }
 
-    /// Returns whether `bytes` is the very buffer of a value that is known to be valid JSON. The slot
-    /// keeps those buffers alive, so no other value can have their address.
+    /// Returns whether `bytes` is the very buffer of a value that is known to be valid JSON. The
+    /// slot keeps those buffers alive, so no other value can have their address.
     fn is_validated_buffer(&self, bytes: &[u8]) -> bool {
         let mut validated = [self.valid_json.as_deref(), self.stored_json()].into_iter().flatten();
         validated.any(|buffer| std::ptr::eq(buffer, bytes))
