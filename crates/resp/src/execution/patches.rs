@@ -1,5 +1,6 @@
 //! Runs a command as a *patch* after its transaction has kept conflicting. A patch is an increment
-//! or a TTL change that the store applies itself, so it cannot conflict.
+//! or a TTL change that the store applies itself, so it cannot conflict. A counter that several
+//! PostgreSQL nodes share needs this, because the slowest node could otherwise lose every conflict.
 
 use kvstore_service::{BatchItemOutcome, BatchOutcome, Session};
 use kvstore_types::{Edit, Patch, PatchError};

@@ -360,20 +360,16 @@ fn outcome_after_rollback(
 
 /// Chooses what happens to a transaction after an attempt.
 fn next_step(outcome: &AttemptOutcome, transaction: RetryState, group: GroupKind) -> NextStep {
+    use SchedulingMode::{Alone, Quick, Thread, Trial};
+
     match outcome {
         AttemptOutcome::Committed => NextStep::Reply,
         AttemptOutcome::Conflict => after_conflict(transaction, group),
         AttemptOutcome::Invalidated => NextStep::Retry,
-        AttemptOutcome::NeedsThread => {
-            NextStep::Requeue(transaction.mode.max(SchedulingMode::Thread))
-        }
+        AttemptOutcome::NeedsThread => NextStep::Requeue(transaction.mode.max(Thread)),
         AttemptOutcome::TooSlow => match transaction.mode {
-            SchedulingMode::Quick | SchedulingMode::Trial => {
-                NextStep::Requeue(SchedulingMode::Thread)
-            }
-            SchedulingMode::Thread | SchedulingMode::Alone => {
-                NextStep::Requeue(SchedulingMode::Alone)
-            }
+            Quick | Trial => NextStep::Requeue(Thread),
+            Thread | Alone => NextStep::Requeue(Alone),
         },
         AttemptOutcome::MissingLocks => NextStep::Requeue(transaction.mode),
         AttemptOutcome::CannotShare => match group {

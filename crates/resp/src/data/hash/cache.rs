@@ -1,5 +1,6 @@
 //! Moves documents between the view and their parsed form. Without a cache of parsed documents, N
-//! commands of a transaction or pipeline would parse and serialize one hash N times.
+//! commands of a transaction or pipeline would parse and serialize one hash N times, as pipelined
+//! `HINCRBY` commands on a hash with hundreds of fields do.
 //!
 //! 1. [`HashCache::open`] takes a document out of the cache, or parses the value in the view.
 //! 2. [`HashCache::update`] runs a command on it, and decides whether the change can stay cached.

@@ -1,5 +1,5 @@
 //! Reads the parts for many members of a paged collection at once, so that a command does not need
-//! a round trip to the store for each member.
+//! a round trip to the store for each member. `ZMSCORE` and `HMGET` on PostgreSQL need this.
 //!
 //! Finding a member takes up to three dependent reads: its index entry, the leaf with its sort key,
 //! and its overflow value.
