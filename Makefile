@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 # A line that starts with "##" begins a section of the help, and "##" after a target describes it.
 FORMAT_HELP := sed -nE 's/^\#\# (.*)/\n\1:/p; s/^([a-z-]+):.*\#\# /  \1\t/p' | expand -t 20
@@ -87,6 +87,9 @@ fixtures: deps-test ## Generate the missing compatibility fixtures for the curre
 	$(RUN_TESTS)
 
 ## Slower tests
+
+test-slow: deps-test ## Run the slow Rust tests that need neither root access nor more packages than make test
+	@$(RUN_TESTS)
 
 test-system: root-access deps-system deps-redis-8 ## Run the slow tests, browser tests, client libraries and short tortures
 	@$(RUN_TESTS)

@@ -20,7 +20,10 @@ from tiers import Tiers
 
 BUILD_DIR = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 SEED = "PROPTEST_RNG_SEED"
-CI_TIERS = ["test", "test-system"]
+CI_TIERS = ["test", "test-slow", "test-system"]
+# These targets also run the Rust tests of other targets.
+INCLUDED_TARGETS = {"test-system": ["test-slow"], "test-random": CI_TIERS}
+WITHOUT_SYSTEM_TOOLS = ["test", "test-slow"]
 # In those tiers, a test or a command that runs for longer is considered hung.
 TEST_SECONDS_MAX = 5 * 60
 COMMAND_SECONDS_MAX = 10 * 60
@@ -30,7 +33,8 @@ WITHOUT_RUST_TESTS = ["lint", "test-release"]
 OTHER_TIERS = """
 These tiers did not run:
   make lint          linters and type checkers
-  make test-system   slow tests, the browser, client libraries and short tortures
+  make test-slow     the slow Rust tests that need neither root access nor more packages
+  make test-system   those tests, the browser, client libraries and short tortures
   make test-release  long tortures, random seeds and upgrades"""
 
 
@@ -44,20 +48,20 @@ def commands(target: str) -> list[Job]:
 
 
 def batches(target: str, tiers: Tiers, programs: list[Program], options: list[str]) -> list[Job]:
-    """Puts neighboring tests into one job. Slow tests get their own, and start first."""
-    targets = CI_TIERS if target == "test-random" else [target]
+    """Puts neighboring tests into one job. The longest tests get their own, and start first."""
+    targets = [target, *INCLUDED_TARGETS.get(target, [])]
     limit = TEST_SECONDS_MAX if target in CI_TIERS else None
     first, others = list[Job](), list[Job]()
     for program in programs:
         command = [program.executable, "--test-threads=1", "--include-ignored", *options, "--exact"]
         ignored = set(program.tests("--ignored"))
         own = [test for test in program.tests() if tiers.target(test, test in ignored) in targets]
-        for (is_slow, _), group in groupby(own, lambda t: (tiers.is_slow(t), t.split("::")[1])):
+        for (is_long, _), group in groupby(own, lambda t: (tiers.is_longest(t), t.split("::")[1])):
             names = [test.partition("::")[2] for test in group]
-            size = 1 if is_slow or target in tiers.ignored else BATCH_TESTS_MAX
+            size = 1 if is_long or target in tiers.ignored else BATCH_TESTS_MAX
             for at in range(0, len(names), size):
                 job = Job(program.name, command, program.directory, names[at : at + size], limit)
-                (first if is_slow else others).append(job)
+                (first if is_long else others).append(job)
     # The unit tests are the shortest, so they fill the gaps at the end.
     return first + sorted(
         others, key=lambda job: (job.name.endswith("/unit"), "kvstore" not in job.name)
@@ -71,9 +75,10 @@ def run(
     if target not in WITHOUT_RUST_TESTS:
         started = time.monotonic()
         tools = [f"--exclude=kvstore-{tool}" for tool in tiers.system_tools]
-        programs = build("build", "--all-targets", *(tools if target == "test" else []))
+        has_all_tests = target not in WITHOUT_SYSTEM_TOOLS
+        programs = build("build", "--all-targets", *([] if has_all_tests else tools))
         yield Result("build", time.monotonic() - started)
-        if target != "test":
+        if has_all_tests:
             tests = [test for program in programs for test in program.tests()]
             ignored = [test for program in programs for test in program.tests("--ignored")]
             problems = tiers.problems(tests, ignored, (ROOT / "Makefile").read_text())

@@ -10,7 +10,7 @@ from pathlib import Path
 from jobs import Job, run_queue
 from tiers import Tiers
 
-TIERS = Tiers(["bench"], ["a/it::web::*"], ["*::y"], [], {"long": ["a/it::long::*"]})
+TIERS = Tiers(["bench"], ["a/it::web::*"], [], ["*::y"], [], {"long": ["a/it::long::*"]})
 TESTS = ["a/it::web::x", "a/it::long::x", "a/it::new", "bench/unit::x", "a/it::web::y"]
 MAKEFILE = "long: deps\n\t$(RUN_TESTS)\n"
 # Each test of this program behaves as its name says.
@@ -43,6 +43,11 @@ class Runner(unittest.TestCase):
     def test_unlisted_test_is_in_the_first_tier(self):
         targets = [TIERS.target(test, "long" in test) for test in TESTS]
         self.assertEqual(targets, ["test-system", "long", "test", "test-system", "test-variations"])
+
+    def test_slow_test_needs_the_system_tier_only_if_that_lists_it_too(self):
+        tiers = replace(TIERS, slow=["a/*"])
+        self.assertEqual(tiers.target("a/it::cluster::x", False), "test-slow")
+        self.assertEqual(tiers.target("a/it::web::x", False), "test-system")
 
     def test_orphans_and_stale_patterns_are_reported(self):
         self.assertEqual(TIERS.problems(TESTS, ["a/it::long::x"], MAKEFILE), [])

@@ -13,8 +13,9 @@ from pathlib import Path
 class Tiers:
     system_tools: list[str]
     system: list[str]
-    variations: list[str]
     slow: list[str]
+    variations: list[str]
+    longest: list[str]
     ignored: dict[str, list[str]]
 
     @staticmethod
@@ -26,11 +27,12 @@ class Tiers:
             return next((name for name, own in self.ignored.items() if matches(test, own)), None)
         if matches(test, self.variations):
             return "test-variations"
-        is_system = test.partition("/")[0] in self.system_tools or matches(test, self.system)
-        return "test-system" if is_system else "test"
+        if test.partition("/")[0] in self.system_tools or matches(test, self.system):
+            return "test-system"
+        return "test-slow" if matches(test, self.slow) else "test"
 
-    def is_slow(self, test: str) -> bool:
-        return matches(test, self.slow)
+    def is_longest(self, test: str) -> bool:
+        return matches(test, self.longest)
 
     def problems(self, tests: list[str], ignored: list[str], makefile: str) -> list[str]:
         """Finds tests that no target runs, and patterns that a renamed test has left behind."""
@@ -38,7 +40,8 @@ class Tiers:
         for target in self.ignored:
             if not re.search(rf"^{target}:.*\n(\t.*\n)*\t.*\$\(RUN_TESTS\)", makefile, re.M):
                 problems.append(f"the Makefile has no target {target} that calls RUN_TESTS")
-        for patterns in self.system, self.variations, self.slow, *self.ignored.values():
+        lists = [self.system, self.slow, self.variations, self.longest, *self.ignored.values()]
+        for patterns in lists:
             for pattern in patterns:
                 if not any(matches(test, [pattern]) for test in tests):
                     problems.append(f"{pattern} in tiers.toml matches no test")
