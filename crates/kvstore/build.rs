@@ -2,6 +2,7 @@
 
 use std::{env, path::Path, process::Command};
 
+#[expect(clippy::disallowed_methods, reason = "Cargo sets this variable")]
 fn main() {
     println!("cargo::rerun-if-env-changed=KVSTORE_COMMIT");
     if env::var_os("KVSTORE_COMMIT").is_some_and(|commit| !commit.is_empty()) {

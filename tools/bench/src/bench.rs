@@ -145,6 +145,7 @@ impl Bench {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a tool reads its own environment")]
 pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let search_path = std::env::var_os("PATH")?;
     std::env::split_paths(&search_path).map(|dir| dir.join(name)).find(|path| path.is_file())

@@ -15,6 +15,7 @@ cases! {
     revision_detects_a_recreated_key_but_version_does_not: ["C10", "C13"],
 }
 
+#[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
 async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Result<(), CaseError> {
     let old = harness.put("there", "1").await?.revision;
     let current_revision = harness.put("there", "2").await?.revision;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 ///
 /// # Errors
 /// Returns an error if there is no such program.
+#[expect(clippy::disallowed_methods, reason = "a tool reads its own environment")]
 pub fn find_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));

@@ -47,6 +47,7 @@ impl RedisServer {
     ///
     /// # Errors
     /// Returns an error if `make deps-redis-8` has not installed it, or if it fails to start.
+    #[expect(clippy::disallowed_methods, reason = "a tool reads its own environment")]
     pub fn start_version_8(arguments: &[&str]) -> Result<Self> {
         let program = match env::var_os("REDIS_8_SERVER") {
             Some(program) => PathBuf::from(program),

@@ -88,6 +88,7 @@ fn document() -> yaml_serde::Value {
 }
 
 /// Asserts that the file has this content, after rewriting the file if `UPDATE_REFERENCE` is set.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn assert_file(name: &str, content: &str) {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(repository_path(name), content).unwrap();

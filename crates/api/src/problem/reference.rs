@@ -69,6 +69,7 @@ fn single_line(text: &str) -> String {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn errors_page_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors.md");
     if std::env::var_os("UPDATE_REFERENCE").is_some() {

@@ -22,6 +22,7 @@ fn repository_root() -> PathBuf {
 }
 
 /// Asserts that the page has this content, after rewriting the page if `UPDATE_REFERENCE` is set.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn assert_page(name: &str, content: &str) {
     let path = repository_root().join("docs/reference").join(name);
     let page = format!("{HEADER}\n\n{}\n", content.trim_end());

@@ -116,11 +116,13 @@ impl ArchiveSettings {
 }
 
 /// Reads the object storage configuration from the standard AWS environment variables.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn aws_settings() -> AwsSettings {
     AwsSettings::from_variables(|name| std::env::var(name).ok())
 }
 
 /// Returns a warning for each AWS variable that contains shell syntax.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(super) fn aws_variable_warnings() -> Vec<String> {
     let warnings = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;

@@ -36,21 +36,25 @@ pub(crate) fn without_ignored_variable(argument: Arg) -> Arg {
 }
 
 /// Returns whether a variable is set to an empty string.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(super) fn is_set_to_empty(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| value.is_empty())
 }
 
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 fn is_set_by_kubernetes(name: &str) -> bool {
     KUBERNETES_PORT_VARIABLES.contains(&name)
         && std::env::var(name).is_ok_and(|value| value.contains("://"))
 }
 
 /// Returns the socket on which the service manager waits for the readiness notification.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn notify_socket() -> Option<OsString> {
     std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 /// Returns the device and inode numbers of the stream that is connected to the journal.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn journal_stream() -> Option<OsString> {
     std::env::var_os("JOURNAL_STREAM")
 }
@@ -63,11 +67,13 @@ pub(crate) fn https_proxy() -> Option<(String, String)> {
     Some((url, bypassing_hosts))
 }
 
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 fn first_non_empty(names: [&str; 2]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
 /// Returns the names of the `KVSTORE_*` variables that are not recognized.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn find_unknown_variables() -> anyhow::Result<Vec<String>> {
     let settings = ServerSettings::augment_args(Command::new("settings"));
     let unknown = std::env::vars_os()

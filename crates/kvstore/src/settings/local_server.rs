@@ -33,6 +33,7 @@ impl LocalServer {
         SERVER.as_ref()
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
     fn read() -> Option<Self> {
         let has_variable =
             SERVER_VARIABLES.iter().any(|(variable, _)| std::env::var_os(variable).is_some());

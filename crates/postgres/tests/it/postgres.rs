@@ -44,6 +44,7 @@ const HAS_CITUS: &str = "SELECT count(*) FROM pg_extension WHERE extname = 'citu
 
 /// Returns whether the tests use an external database, which may be any PostgreSQL-compatible
 /// system.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 pub(crate) fn is_external() -> bool {
     std::env::var(DATABASE_URL_VAR).is_ok()
 }
@@ -83,6 +84,8 @@ impl ConformanceDatabase {
     async fn acquire(is_dedicated: bool, looks_distributed: bool) -> Result<Self, CaseError> {
         static EXTERNAL_LOCK: std::sync::LazyLock<Arc<Mutex<()>>> =
             std::sync::LazyLock::new(Arc::default);
+
+        #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
         if let Some(url) = std::env::var(DATABASE_URL_VAR).ok().filter(|_| !is_dedicated) {
             let lock = Arc::clone(&EXTERNAL_LOCK).lock_owned().await;
             let status = Command::new("psql")

@@ -5,6 +5,7 @@ use std::path::Path;
 use kvstore_testkit::LaunchConfig;
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 async fn failed_startup_reports_its_log_and_inherits_no_environment() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut launch = LaunchConfig::new(Path::new("kvstore"), dir.path(), "data").expect("a port");

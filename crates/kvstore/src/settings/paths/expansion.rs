@@ -49,6 +49,7 @@ fn is_bucket(path: &Path) -> bool {
 
 /// Replaces a leading `~` with the home directory. Returns `None` if the path does not start with
 /// `~`, or if `HOME` is not an absolute path.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 fn expand_tilde(path: &Path) -> Option<PathBuf> {
     let below_home = path.strip_prefix("~").ok()?;
     let home = PathBuf::from(std::env::var_os("HOME")?);

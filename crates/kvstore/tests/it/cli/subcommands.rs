@@ -137,6 +137,7 @@ fn version_lists_the_supported_formats() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn version_shows_the_commit_if_the_source_is_a_git_checkout() {
     let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));
     let is_checkout = std::path::Path::new("../../.git").exists();

@@ -40,6 +40,7 @@ fn java_client_compiles_and_works() {
     run_with_simplified_document("java");
 }
 
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn run_with_simplified_document(generator: &str) {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(&dir.path().join("data"), &[]);

@@ -55,6 +55,7 @@ fn path<'a>(line: &'a str, start: &str) -> Option<&'a str> {
 
 /// With `LIST_RUST_API=CHECKOUT`, this first writes the list of that checkout to `new.txt`.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn released_rust_api_is_unchanged() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let lists = here.join("tests/compat/rust-api");

@@ -57,6 +57,7 @@ impl GatedFeature {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn binary_in(variable: &str, arguments: &[&str]) -> Command {
     let binary = std::env::var_os(variable).expect(variable);
     let mut command = Command::new(binary);

@@ -127,6 +127,7 @@ struct ScriptEnvironment {
 }
 
 impl ScriptEnvironment {
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     fn new(root: &Path, unreachable: &TcpSocket, variables: Vec<(&'static str, String)>) -> Self {
         let (work_dir, commands, data) =
             (root.join("scripts"), root.join("commands"), root.join("data"));

@@ -19,6 +19,7 @@ pub(super) trait RecordedLine: Serialize + DeserializeOwned {
 
 /// Replays a recording in order, and asserts that every difference is listed in `accepted.txt`.
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 pub(super) fn replay_and_compare<L: RecordedLine>(
     recording: &str,
     mut replay: impl FnMut(&L) -> L,

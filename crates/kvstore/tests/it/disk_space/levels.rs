@@ -70,6 +70,7 @@ struct CommandSource {
 }
 
 impl CommandSource {
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     fn new() -> Self {
         let seed =
             std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().expect("a number"));

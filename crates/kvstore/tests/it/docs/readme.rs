@@ -62,6 +62,7 @@ const SAVED_PATH_FILE: &str = ".search-path";
 impl DocSandbox {
     /// If `on_path` is true, `kvstore` is on the `PATH` from the start. Otherwise the document must
     /// add it.
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     fn new(on_path: bool) -> Self {
         let dir = TempDir::new().expect("a directory");
         let release = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("a directory");

@@ -100,6 +100,7 @@ impl Project {
 
     /// Runs a command, checks its exit code and that it leaves no trace, and returns its output.
     #[track_caller]
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     fn run(&self, command: &str, exit_code: i32) -> String {
         let inherited = std::env::var("PATH").expect("a PATH");
         let own_programs = [self.path("bin"), python_environment().join("bin")];

@@ -102,6 +102,7 @@ impl StatefulSet {
         &self.spec["template"]["spec"]["containers"][0]
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     fn start(&mut self, ordinal: usize) -> Pod {
         let (name, address) = (
             format!("kvstore-{ordinal}"),

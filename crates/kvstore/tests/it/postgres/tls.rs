@@ -34,6 +34,7 @@ fn is_encrypted(postgres: &PostgresServer) -> Option<bool> {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
 fn each_sslmode_behaves_as_in_libpq() {
     let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);

@@ -68,6 +68,7 @@ fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
     });
 }
 
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn serve_earlier(url: &str) -> Command {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
         .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");

@@ -134,6 +134,7 @@ impl Fuzzer {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("an integer"))
 }

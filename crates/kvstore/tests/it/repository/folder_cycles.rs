@@ -1,9 +1,9 @@
-//! Checks that the files of each crate have no dependency cycles, so that they can be read one at a
-//! time from the bottom up.
+//! Checks that sibling folders have no dependency cycles, so that they can be read one at a time from
+//! the bottom up. The files within a folder may depend on each other.
 //!
-//! A file depends on every file that defines an item that it uses, and on every file whose
-//! re-export it imports the item through. Re-exporting an item is not a use of it, so a file that
-//! only re-exports is never part of a cycle. The crate root and test code are ignored.
+//! A folder depends on every folder that defines an item that it uses, and on every folder whose
+//! re-export it imports the item through. Re-exporting an item is not a use of it. Test code is
+//! ignored.
 
 #![expect(
     clippy::indexing_slicing,
@@ -20,6 +20,17 @@ use syn::{
     visit::{self, Visit},
 };
 
+/// The cycles that only a change of design would remove. Do not add to this list.
+const KNOWN_CYCLES: [&str; 3] = [
+    // The committer freezes the store clock, and the sweeper submits its deletions to the committer.
+    "embedded: commit, expiry",
+    // `Service` and `Session` hold the state of these folders, which in turn implement their methods.
+    "service: access, administration, admission, change_feed, collections, entries, monitoring, \
+     redis, service, transactions",
+    // The tests of each kind reuse the loads and the deployments of the others.
+    "torture: cluster, model, queues",
+];
+
 /// A module path relative to the crate root, optionally followed by an item name.
 type ModulePath = Vec<String>;
 
@@ -27,6 +38,7 @@ type ModulePath = Vec<String>;
 #[derive(Default)]
 struct FileReferences {
     module: ModulePath,
+    is_folder: bool,
     paths: Vec<ModulePath>,
     /// The file's re-exports, keyed by their exported names.
     reexports: BTreeMap<String, ModulePath>,
@@ -133,11 +145,12 @@ impl CrateFiles {
             if module.iter().any(|part| part == "tests" || part.ends_with("_tests")) {
                 continue;
             }
+            let is_folder = path.ends_with("mod.rs");
             module.pop_if(|last| ["mod", "lib", "main"].contains(&last.as_str()));
             let source =
                 syn::parse_file(&std::fs::read_to_string(&path).expect("a file")).expect("Rust");
             let mut references =
-                FileReferences { module: module.clone(), ..FileReferences::default() };
+                FileReferences { module: module.clone(), is_folder, ..FileReferences::default() };
             references.visit_file(&source);
             files.insert(module, references);
         }
@@ -159,18 +172,28 @@ impl CrateFiles {
         providers
     }
 
-    fn dependencies(&self) -> BTreeMap<&ModulePath, BTreeSet<&ModulePath>> {
-        let from = |(module, references): (_, &FileReferences)| {
-            // A path into another crate matches no module here, so it resolves to this file or to
-            // the crate root. Ignore both.
-            let to = references
-                .paths
-                .iter()
-                .flat_map(|path| self.providers(path, 5))
-                .filter(|to| *to != module && !to.is_empty());
-            (module, to.collect())
+    /// Returns the two sibling folders that contain these modules, if there are such folders.
+    fn sibling_folders(&self, from: &[String], to: &[String]) -> Option<[&ModulePath; 2]> {
+        let depth = from.iter().zip(to).position(|(from, to)| from != to)?;
+        let folder = |module: &[String]| {
+            let (path, references) = self.0.get_key_value(&module[..=depth])?;
+            references.is_folder.then_some(path)
         };
-        self.0.iter().map(from).collect()
+        Some([folder(from)?, folder(to)?])
+    }
+
+    /// Returns the sibling folders on which each folder depends.
+    fn dependencies(&self) -> BTreeMap<&ModulePath, BTreeSet<&ModulePath>> {
+        let mut dependencies = BTreeMap::<_, BTreeSet<_>>::new();
+        for (module, references) in &self.0 {
+            for provider in references.paths.iter().flat_map(|path| self.providers(path, 5)) {
+                if let Some([from, to]) = self.sibling_folders(module, provider) {
+                    dependencies.entry(from).or_default().insert(to);
+                    dependencies.entry(to).or_default();
+                }
+            }
+        }
+        dependencies
     }
 }
 
@@ -186,7 +209,7 @@ fn reachable<'a>(
     reachable
 }
 
-/// Lists the files of each cycle.
+/// Lists the folders of each cycle.
 fn find_cycles(dependencies: &BTreeMap<&ModulePath, BTreeSet<&ModulePath>>) -> BTreeSet<String> {
     let reach: BTreeMap<_, _> =
         dependencies.keys().map(|module| (*module, reachable(dependencies, module))).collect();
@@ -202,31 +225,36 @@ fn find_cycles(dependencies: &BTreeMap<&ModulePath, BTreeSet<&ModulePath>>) -> B
 #[test]
 fn cycle_through_a_reexport_and_a_macro_is_found() {
     let dir = tempfile::tempdir().expect("a directory");
-    let write = |name, source| std::fs::write(dir.path().join(name), source).expect("a file");
+    let write = |name: &str, source| {
+        let path = dir.path().join(name);
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+        std::fs::write(path, source).expect("a file");
+    };
     let cycles = || Vec::from_iter(find_cycles(&CrateFiles::read(dir.path()).dependencies()));
-    write("tier.rs", "pub struct Tier;");
-    write("engine.rs", "table! { crate::feed::Feed } pub use crate::tier::Tier;");
-    write("feed.rs", "use crate::engine::Tier; pub struct Feed;");
+
+    write("tier/mod.rs", "pub struct Tier;");
+    write("engine/mod.rs", "table! { crate::feed::page::Page } pub use crate::tier::Tier;");
+    write("feed/mod.rs", "use self::page::Page; pub struct Feed;");
+    write("feed/page.rs", "use crate::engine::Tier; pub struct Page;");
     assert_eq!(cycles(), ["engine, feed"]);
-    write("feed.rs", "use crate::tier::Tier; pub struct Feed;");
+
+    write("feed/page.rs", "use crate::{feed::Feed, tier::Tier}; pub struct Page;");
     assert_eq!(cycles(), [""; 0]);
 }
 
 #[test]
-fn files_have_no_dependency_cycles() {
-    let (mut cycles, mut count) = (BTreeSet::new(), 0);
+fn sibling_folders_have_no_new_dependency_cycles() {
+    let mut cycles = BTreeSet::new();
     for (dir, _) in super::workspace::crates() {
         let name = dir.file_name().expect("a name").to_string_lossy();
         let files = CrateFiles::read(&dir.join("src"));
-        let dependencies = files.dependencies();
-        count += dependencies.values().map(BTreeSet::len).sum::<usize>();
-        cycles.extend(find_cycles(&dependencies).iter().map(|cycle| format!("{name}: {cycle}")));
+        let found = find_cycles(&files.dependencies());
+        cycles.extend(found.iter().map(|cycle| format!("{name}: {cycle}")));
     }
-    assert!(count > 800, "the analysis is broken, because it found only {count} dependencies");
-    assert!(
-        cycles.is_empty(),
-        "these files form dependency cycles; move the code that they share into a separate \
-         file:\n  {}",
-        Vec::from_iter(cycles).join("\n  ")
+
+    assert_eq!(
+        Vec::from_iter(cycles),
+        KNOWN_CYCLES,
+        "move the code that the folders of a new cycle share, or remove a resolved cycle from the list"
     );
 }

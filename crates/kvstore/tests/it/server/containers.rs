@@ -11,6 +11,7 @@ use crate::support::{
 
 /// Returns a kvstore command that sees a mock cgroup hierarchy with a memory limit. The hierarchy
 /// has the files of both cgroup versions, because `/proc/self/cgroup` decides which one is read.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 fn with_memory_limit(dir: &Path, limit_mb: u64, arguments: &[&str]) -> Command {
     fs::create_dir_all(dir.join("cgroup/memory")).expect("directories");
     for file in ["cgroup/memory.max", "cgroup/memory/memory.limit_in_bytes"] {

@@ -240,6 +240,7 @@ impl Chromium {
 
     /// Saves a screenshot as `<name>.png` in the directory `KVSTORE_TEST_SCREENSHOTS`, if that
     /// variable is set.
+    #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
     pub(crate) fn screenshot(&self, name: &str) {
         let Some(dir) = std::env::var_os("KVSTORE_TEST_SCREENSHOTS") else { return };
         let encoded =

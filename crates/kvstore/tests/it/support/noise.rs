@@ -9,6 +9,7 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 /// Returns the seed of the property tests, which `make test-random` varies.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 pub(crate) fn seed() -> u64 {
     std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().expect("a number"))
 }

@@ -25,6 +25,7 @@ pub(crate) const PRODUCTION_LIMITS: [&str; 2] = ["--time-limits", "production"];
 
 /// Returns a kvstore command with a clean environment, so that this machine's settings cannot
 /// affect it.
+#[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
 pub(crate) fn kvstore(arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());

@@ -8,6 +8,7 @@ use super::{
 impl FenceModel {
     /// Applies the steps of the fence keeper and the passage of time, such as lease and token
     /// expiration.
+    #[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
     pub(super) fn maintain_fence(
         &self,
         state: &mut FenceModelState,

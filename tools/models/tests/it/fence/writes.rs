@@ -6,6 +6,7 @@ use super::{
 };
 
 impl FenceModel {
+    #[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
     pub(super) fn write(&self, state: &mut FenceModelState, action: FenceAction) -> Option<()> {
         match action {
             FenceAction::BeginWrite(index, node) => {

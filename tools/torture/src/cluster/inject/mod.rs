@@ -39,6 +39,7 @@ pub(super) async fn inject(
     deployment.check_resource_usage()
 }
 
+#[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
 async fn inject_primary(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
