@@ -141,12 +141,12 @@ impl<'a> RespConnection<'a> {
 
     /// Returns whether only a new command can give the connection something to do.
     fn is_idle(&self) -> bool {
-        self.socket.input.is_empty() && !self.subscriber.is_active() && !self.monitor.is_active()
+        !self.socket.has_input() && !self.subscriber.is_active() && !self.monitor.is_active()
     }
 
     /// Returns whether the input is empty or holds only part of a command.
     fn has_no_command_to_run(&self) -> bool {
-        self.socket.input.is_empty() || self.incomplete_since.is_some()
+        !self.socket.has_input() || self.incomplete_since.is_some()
     }
 
     /// Returns whether the server has chosen to close the connection instead of sending an error.
@@ -157,7 +157,7 @@ impl<'a> RespConnection<'a> {
     /// Starts or stops the time limit for receiving the rest of a command.
     #[inline]
     fn track_incomplete_command(&mut self, progress: InputProgress) {
-        if progress == InputProgress::Executed || self.socket.input.is_empty() {
+        if progress == InputProgress::Executed || !self.socket.has_input() {
             self.incomplete_since = None;
         } else {
             self.incomplete_since.get_or_insert_with(Instant::now);
@@ -260,13 +260,13 @@ impl<'a> RespConnection<'a> {
     /// per-iteration limits.
     async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<InputProgress> {
         let limits = InputLimits::update(self.node, &self.client, &mut self.socket);
-        if !self.socket.input.is_empty() {
+        if self.socket.has_input() {
             self.closing.record_input();
         }
-        let has_excess_input = self.socket.input.len() >= ITERATION_BYTES_MAX;
+        let has_excess_input = self.socket.input().len() >= ITERATION_BYTES_MAX;
 
         let mut parsed = ParsedCommands::default();
-        parsed.parse(parser, &mut self.socket.input, limits);
+        parsed.parse(parser, self.socket.input(), limits);
         let protocol_error = parsed.protocol_error.take();
         let has_commands = parsed.parsed_bytes > 0;
 
@@ -275,7 +275,7 @@ impl<'a> RespConnection<'a> {
         parsed.add_requests(&bytes, &mut requests);
 
         if has_commands {
-            let is_single_command = requests.len() == 1 && self.socket.input.is_empty();
+            let is_single_command = requests.len() == 1 && !self.socket.has_input();
             self.closing.pipeline().start(is_single_command);
         }
         if is_long_work(parsed.argument_ranges.len(), parsed.parsed_bytes) {
@@ -359,7 +359,7 @@ impl<'a> RespConnection<'a> {
                 .await;
         } else if had_commands
             && self.closing.pipeline().may_have_written()
-            && self.socket.input.is_empty()
+            && !self.socket.has_input()
         {
             // Input that arrives before the replies are sent shows that the client is still sending
             // a pipeline. An error can be ignored here, because it recurs at the next read.
@@ -368,7 +368,7 @@ impl<'a> RespConnection<'a> {
 
         self.socket.end_iteration().await?;
         if had_commands {
-            let has_more_input = !self.socket.input.is_empty();
+            let has_more_input = self.socket.has_input();
             self.closing.pipeline().finish(has_more_input);
         }
         Ok(())
@@ -395,7 +395,7 @@ impl<'a> RespConnection<'a> {
     /// and marks the connection for closing.
     async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
         self.closing.decide();
-        self.socket.input.clear();
+        self.socket.discard_input();
         self.wait_for_barriers().await?;
         self.socket.send(error.into_reply(), self.client.version).await
     }

@@ -3,7 +3,8 @@
 //!
 //! Each *iteration* of the main loop parses the commands that have arrived (`main_loop.rs`). It
 //! divides them into *runs*, which are consecutive commands that are admitted and executed together
-//! (`runs.rs`). `pipeline.rs` passes each run to the executor, and `replies.rs` sends the results.
+//! (`runs.rs`). `pipeline.rs` passes each run to the executor, and `replies.rs` buffers the results,
+//! which the end of the iteration sends.
 //!
 //! A `RespConnection` consists of these types, and only their own methods change their state:
 //!

@@ -396,10 +396,10 @@ impl RespConnection<'_> {
         executor.schedule(operations);
 
         loop {
-            let stream = &self.socket.stream;
+            let socket = &self.socket;
             // `_meter` keeps the memory of the results reserved while they are sent.
             let CommandResults { results, meter: _meter } =
-                executor.next(&|| stream.is_closed_by_peer()).await.unwrap_or_default();
+                executor.next(&|| socket.is_closed_by_peer()).await.unwrap_or_default();
             let is_executor_finished = results.is_empty();
             self.closing.pipeline().record_command(executor.may_have_written());
             self.client.adopt(executor.client());
@@ -429,7 +429,7 @@ impl RespConnection<'_> {
             let _paused = context.session.pause();
             // A client that has closed only its sending side may still expect replies. The flush
             // fails if the client is really gone, which stops the rest of its reads.
-            if executor.only_reads_remain() && self.socket.stream.is_closed_by_peer() {
+            if executor.only_reads_remain() && self.socket.is_closed_by_peer() {
                 self.socket.flush().await?;
             }
             tokio::task::consume_budget().await;

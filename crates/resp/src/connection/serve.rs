@@ -103,10 +103,10 @@ impl ListenerProtocol for RespServer {
             let RespConnection { socket, closing, .. } = &mut *connection;
             let pipeline = closing.pipeline();
             if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
-                Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
+                Box::pin(close_when_silent(socket.stream_to_close(), PIPELINE_PAUSE)).await;
             } else {
                 // With an empty response, `reject` only closes the connection gracefully.
-                Box::pin(closer.reject(&mut socket.stream, b"")).await;
+                Box::pin(closer.reject(socket.stream_to_close(), b"")).await;
             }
         }))
     }

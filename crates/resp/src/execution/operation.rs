@@ -79,12 +79,11 @@ impl Operation {
         context: &mut CommandContext<'_>,
         wire_bytes: &mut usize,
     ) -> CommandResult {
-        // Each script or `MULTI` block keeps its first result of `TIME`, so forget the last one's.
-        context.state.time_micros = None;
-        context.state.is_compound = match self {
+        let is_compound = match self {
             Self::Command(call) => call.spec.kind == CommandKind::Script,
             Self::Exec(..) => true,
         };
+        context.state.operation.begin(is_compound);
 
         match self {
             Self::Command(call) => run_call(context, call, wire_bytes),
@@ -164,11 +163,11 @@ fn run_exec(
     }
 
     let client_before = Arc::clone(context.client);
-    let audits_before = context.state.library_audits.len();
+    let audits_before = context.state.effects.audit_count();
     let result = context.atomically(|context| run_queued_calls(context, calls, wire_bytes));
     if result.is_err() {
         context.state.hashes.discard();
-        context.state.library_audits.truncate(audits_before);
+        context.state.effects.drop_audits_after(audits_before);
         *context.client = client_before;
     }
     result
@@ -202,8 +201,8 @@ fn run_call(
     context.check_deadline()?;
 
     let memory_before = context.state.meter.bytes();
-    let writes_before = context.state.writes;
-    context.state.is_in_script = call.spec.kind == CommandKind::Script;
+    let writes_before = context.state.effects.writes();
+    context.state.operation.begin_command(call.spec.kind == CommandKind::Script);
     let result = context.call(call.spec, &call.arguments);
 
     let is_out_of_memory =
@@ -221,9 +220,9 @@ fn run_call(
         Ok(reply) => (reply.memory_bytes(), reply.wire_bytes()),
         Err(error) => (error.memory_bytes(), error.memory_bytes()),
     };
-    let has_only_read = context.state.writes == writes_before;
+    let has_only_read = context.state.effects.writes() == writes_before;
     if has_only_read {
-        context.state.read_reply_bytes += sent_bytes;
+        context.state.effects.count_read_reply(sent_bytes);
     }
 
     *wire_bytes += sent_bytes;

@@ -1,6 +1,6 @@
 //! Runs operations as one transaction.
 //!
-//! The service locks the keys, and calls `TransactionPlan::apply` in each attempt until a commit
+//! The service locks the keys, and calls `TransactionPlan::run_on_view` in each attempt until a commit
 //! does not conflict. That call ends in one of three ways:
 //!
 //! - All operations have run, and the transaction commits.
@@ -33,7 +33,7 @@ use crate::{
     handler::{
         command::{CommandContext, CommandResult},
         properties::CommandFlag,
-        run_state::{CommandOrigin, RemovalBatch, RunState},
+        run_state::{CommandOrigin, NodeUse, RemovalBatch, RunState},
     },
     limits::{PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS},
     node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
@@ -58,7 +58,7 @@ pub(crate) struct TransactionPlan {
 }
 
 /// Operations whose changes may be committed.
-struct AppliedPlan {
+struct PreparedCommit {
     outcome: TransactionOutcome,
     /// The client's settings after the operations.
     client: Arc<ClientSettings>,
@@ -69,7 +69,7 @@ struct AppliedPlan {
 /// The outcome of operations whose changes are undone.
 type Rollback = TransactionOutcome;
 
-type ApplyResult = Result<AppliedPlan, Rollback>;
+type ViewResult = Result<PreparedCommit, Rollback>;
 
 impl TransactionPlan {
     pub(super) fn new(operations: Operations, retries: u32) -> Self {
@@ -120,12 +120,12 @@ impl TransactionPlan {
 
         let owned_node = Arc::clone(node);
         let original_client = Arc::clone(client);
-        let apply =
-            move |view: &mut TransactionView| self.apply(&owned_node, &original_client, view);
+        let closure =
+            move |view: &mut TransactionView| self.run_on_view(&owned_node, &original_client, view);
         let result = if replies_early {
-            Box::pin(reply_before_commit(context, spec, apply)).await
+            Box::pin(reply_before_commit(context, spec, closure)).await
         } else {
-            session.transact(&node.transactions, spec, apply).await
+            session.transact(&node.transactions, spec, closure).await
         };
 
         let last_attempt = match result {
@@ -136,7 +136,7 @@ impl TransactionPlan {
         match last_attempt {
             // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers
             // cannot finish unsubscribing. The transaction's messages are in the log by now.
-            Ok(AppliedPlan { outcome, client: new_client, counted: _counted, has_flushed }) => {
+            Ok(PreparedCommit { outcome, client: new_client, counted: _counted, has_flushed }) => {
                 if has_flushed {
                     node.tracker.table.lock().invalidate_everything();
                 }
@@ -185,14 +185,14 @@ impl TransactionPlan {
         second_write.is_some()
     }
 
-    /// Applies the operations to a view. Each attempt starts from the client's original settings.
+    /// Runs the operations on a view. Each attempt starts from the client's original settings.
     #[inline]
-    fn apply(
+    fn run_on_view(
         &self,
         node: &RespNode,
         original_client: &Arc<ClientSettings>,
         view: &mut TransactionView,
-    ) -> ApplyResult {
+    ) -> ViewResult {
         let mut client = Arc::clone(original_client);
         let mut state = RunState::default();
 
@@ -213,7 +213,12 @@ impl TransactionPlan {
             deadline: &deadline,
         };
         let outcome = self.prepare_commit(&mut context, end)?;
-        Ok(AppliedPlan { outcome, client, counted: state.counted, has_flushed: state.has_flushed })
+        Ok(PreparedCommit {
+            outcome,
+            client,
+            counted: state.counted,
+            has_flushed: state.effects.has_flushed(),
+        })
     }
 
     /// Runs the operations and prepares the view for its commit.
@@ -226,7 +231,7 @@ impl TransactionPlan {
             return Err(ABANDONED.into());
         }
 
-        context.state.origin = self.origin;
+        context.state.node_use = NodeUse::new(self.origin);
         if self.is_removal_batch {
             let elements_left = REMOVAL_BATCH_ELEMENTS;
             context.state.removal =
@@ -237,7 +242,7 @@ impl TransactionPlan {
 
         // A flush, such as `FLUSHDB` in a script, must not share its transaction with other
         // operations.
-        if context.state.has_flushed && self.operations.len() > 1 {
+        if context.state.effects.has_flushed() && self.operations.len() > 1 {
             return Err(NotApplied(Obstacle::Flush));
         }
         self.check_size_of_reads(context).map_err(NotApplied)?;
@@ -245,10 +250,10 @@ impl TransactionPlan {
         // Write the cached hashes to the view, so that the commit includes them. If the commands
         // have only removed data, mark the transaction so that a full disk does not stop it.
         context.state.hashes.evict_all(context.view)?;
-        if !context.state.has_added {
+        if !context.state.effects.has_added() {
             context.view.mark_as_removal();
         }
-        for audit in std::mem::take(&mut context.state.library_audits) {
+        for audit in context.state.effects.take_audits() {
             context.view.audit_on_commit(audit);
         }
         if let Some(tracking) = &context.client.tracking
@@ -258,6 +263,7 @@ impl TransactionPlan {
         }
 
         let results = CommandResults { results, meter: std::mem::take(&mut context.state.meter) };
+        // The caller gets this outcome only if the commit succeeds.
         let outcome = match context.state.removal.take() {
             Some(batch) if batch.is_incomplete => PartlyRemoved(results, batch.indexes),
             _ => Committed(results),
@@ -283,9 +289,9 @@ impl TransactionPlan {
                 prefetch_members(context, upcoming.flat_map(Operation::calls));
             }
 
-            let writes_before = context.state.writes;
+            let writes_before = context.state.effects.writes();
             let result = operation.run(context, &mut wire_bytes);
-            if context.state.needs_origin {
+            if context.state.node_use.needs_origin() {
                 return Err(NotApplied(Obstacle::NeedsOrigin));
             }
             let result = match result {
@@ -300,7 +306,7 @@ impl TransactionPlan {
                 // A read after a write loses its result, so that its large reply stays out of the
                 // log. The follower then repeats that read.
                 let is_read_after_write =
-                    writes_before > 0 && context.state.writes == writes_before;
+                    writes_before > 0 && context.state.effects.writes() == writes_before;
                 if !is_read_after_write {
                     results.push(result);
                 }
@@ -322,15 +328,16 @@ impl TransactionPlan {
 async fn reply_before_commit(
     context: RunContext<'_>,
     spec: TransactionSpec,
-    apply: impl Fn(&mut TransactionView) -> ApplyResult + Send + 'static,
-) -> Result<Option<ApplyResult>, ViewError> {
+    closure: impl Fn(&mut TransactionView) -> ViewResult + Send + 'static,
+) -> Result<Option<ViewResult>, ViewError> {
     let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
-    let apply = move |view: &mut TransactionView| apply(view).map(|done| sender.send(done).is_ok());
+    let closure =
+        move |view: &mut TransactionView| closure(view).map(|done| sender.send(done).is_ok());
 
     tokio::select! {
         biased;
         Some(done) = early.recv() => Ok(Some(Ok(done))),
-        done = context.session.transact(&context.node.transactions, spec, apply) => {
+        done = context.session.transact(&context.node.transactions, spec, closure) => {
             // The channel has a result if the last attempt succeeded.
             let Some(last_attempt) = done? else { return Ok(None) };
             Ok(last_attempt.map(|_| early.try_recv().ok()).transpose())

@@ -15,7 +15,7 @@ use crate::{
     error::CommandError,
     handler::{
         properties::{CommandFlag, CommandKind, CommandOptions, KeyPositions},
-        run_state::{CommandOrigin, RunState},
+        run_state::RunState,
         table::CommandTable,
     },
     node::{client::ClientSettings, state::RespNode},
@@ -156,16 +156,8 @@ impl CommandContext<'_> {
     /// forwarded and the command needs the node of its client. The leader then declines the
     /// transaction, and the follower must run the transaction itself.
     fn claim_node(&mut self, spec: &CommandSpec) -> Result<(), CommandError> {
-        match self.state.origin {
-            CommandOrigin::Client => self.state.uses_node = true,
-            // A transaction that has conflicted on its follower may publish on the leader.
-            CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
-            CommandOrigin::Follower | CommandOrigin::FollowerAfterConflict => {
-                self.state.needs_origin = true;
-                return Err(ViewError::Interrupted.into());
-            }
-        }
-        Ok(())
+        let is_claimed = self.state.node_use.try_claim(spec.has(CommandFlag::Publishes));
+        if is_claimed { Ok(()) } else { Err(ViewError::Interrupted.into()) }
     }
 
     /// Writes back the cached hashes that a command can see or overwrite.
@@ -195,9 +187,11 @@ impl CommandContext<'_> {
     #[inline]
     fn count_write(&mut self, spec: &CommandSpec, may_add: bool) {
         if spec.writes() {
-            self.state.writes += 1;
+            self.state.effects.count_write();
         }
-        self.state.has_added |= may_add;
+        if may_add {
+            self.state.effects.record_addition();
+        }
     }
 }
 

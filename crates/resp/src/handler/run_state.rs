@@ -17,27 +17,154 @@ pub(crate) struct RunState {
     pub(crate) counted: CountedReceivers,
     /// Set if the command removes a range that is too large for one transaction.
     pub(crate) removal: Option<RemovalBatch>,
-    pub(crate) origin: CommandOrigin,
-    /// Whether a command has used the state of this node.
-    pub(crate) uses_node: bool,
-    /// Whether a forwarded transaction was interrupted because it needs the node of its client.
-    pub(crate) needs_origin: bool,
-    /// Whether the running operation is a script or a `MULTI` block.
-    pub(crate) is_compound: bool,
-    /// Whether the running command is a script, or was called by one.
-    pub(crate) is_in_script: bool,
-    /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
-    pub(crate) time_micros: Option<i64>,
+    pub(crate) node_use: NodeUse,
+    pub(crate) operation: CurrentOperation,
+    pub(crate) effects: Effects,
+}
+
+/// What the commands have changed so far, beyond the writes that the view holds.
+#[derive(Default)]
+pub(crate) struct Effects {
     /// The number of commands that have written, including those that scripts called.
-    pub(crate) writes: usize,
+    writes: usize,
     /// Whether one of those commands can do more than remove data.
-    pub(crate) has_added: bool,
+    has_added: bool,
     /// Whether a script or a `MULTI` block has flushed any keys.
-    pub(crate) has_flushed: bool,
+    has_flushed: bool,
     /// The changes of function libraries that have not been rolled back.
-    pub(crate) library_audits: Vec<DeletionAudit>,
+    library_audits: Vec<DeletionAudit>,
     /// The size of the replies to the commands and scripts that only read.
-    pub(crate) read_reply_bytes: usize,
+    read_reply_bytes: usize,
+}
+
+impl Effects {
+    pub(crate) const fn count_write(&mut self) {
+        self.writes += 1;
+    }
+
+    pub(crate) const fn writes(&self) -> usize {
+        self.writes
+    }
+
+    /// Records that a write may have added data, so that a full disk rejects the transaction.
+    pub(crate) const fn record_addition(&mut self) {
+        self.has_added = true;
+    }
+
+    pub(crate) const fn has_added(&self) -> bool {
+        self.has_added
+    }
+
+    pub(crate) const fn record_flush(&mut self) {
+        self.has_flushed = true;
+    }
+
+    pub(crate) const fn has_flushed(&self) -> bool {
+        self.has_flushed
+    }
+
+    pub(crate) fn add_audit(&mut self, audit: DeletionAudit) {
+        self.library_audits.push(audit);
+    }
+
+    pub(crate) const fn audit_count(&self) -> usize {
+        self.library_audits.len()
+    }
+
+    /// Drops the audits after the first `count`, because their changes have been rolled back.
+    pub(crate) fn drop_audits_after(&mut self, count: usize) {
+        self.library_audits.truncate(count);
+    }
+
+    pub(crate) fn take_audits(&mut self) -> Vec<DeletionAudit> {
+        std::mem::take(&mut self.library_audits)
+    }
+
+    pub(crate) const fn count_read_reply(&mut self, bytes: usize) {
+        self.read_reply_bytes += bytes;
+    }
+
+    pub(crate) const fn read_reply_bytes(&self) -> usize {
+        self.read_reply_bytes
+    }
+}
+
+/// What a command may need to know about the operation that it belongs to.
+#[derive(Default)]
+pub(crate) struct CurrentOperation {
+    is_compound: bool,
+    is_in_script: bool,
+    /// The result of `TIME`, once the operation has asked for it.
+    time_micros: Option<i64>,
+}
+
+impl CurrentOperation {
+    pub(crate) const fn begin(&mut self, is_compound: bool) {
+        self.is_compound = is_compound;
+        self.time_micros = None;
+    }
+
+    pub(crate) const fn begin_command(&mut self, is_script: bool) {
+        self.is_in_script = is_script;
+    }
+
+    /// Returns whether the operation is a script or a `MULTI` block.
+    pub(crate) const fn is_compound(&self) -> bool {
+        self.is_compound
+    }
+
+    /// Returns whether the running command is a script, or was called by one.
+    pub(crate) const fn is_in_script(&self) -> bool {
+        self.is_in_script
+    }
+
+    /// Returns the same time to all commands of the operation. The first of them calls `read_clock`.
+    pub(crate) fn time_micros(&mut self, read_clock: impl FnOnce() -> i64) -> i64 {
+        *self.time_micros.get_or_insert_with(read_clock)
+    }
+}
+
+/// Whether the commands depend on the state of the node that their client is connected to.
+#[derive(Default)]
+pub(crate) struct NodeUse {
+    origin: CommandOrigin,
+    is_used: bool,
+    needs_origin: bool,
+}
+
+impl NodeUse {
+    pub(crate) const fn new(origin: CommandOrigin) -> Self {
+        Self { origin, is_used: false, needs_origin: false }
+    }
+
+    /// Records that a command uses the state of this node. Returns `false` if the transaction has
+    /// been forwarded and the command needs the node of its client.
+    pub(crate) const fn try_claim(&mut self, is_publication: bool) -> bool {
+        match self.origin {
+            CommandOrigin::Client => self.is_used = true,
+            // A transaction that has conflicted on its follower may publish on the leader.
+            CommandOrigin::FollowerAfterConflict if is_publication => {}
+            CommandOrigin::Follower | CommandOrigin::FollowerAfterConflict => {
+                self.needs_origin = true;
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Forgets the earlier commands' uses, so that [`Self::is_used`] describes only the next script.
+    pub(crate) const fn begin_script(&mut self) {
+        self.is_used = false;
+    }
+
+    pub(crate) const fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    /// Returns whether a forwarded transaction was interrupted because it needs the client's node.
+    pub(crate) const fn needs_origin(&self) -> bool {
+        self.needs_origin
+    }
 }
 
 /// The origin of a transaction. The leader declines a forwarded one that needs the client's node.

@@ -94,7 +94,7 @@ impl ReplyLimit {
 
     fn new(context: &CommandContext<'_>, bytes_max: usize, replies_per_budget: u64) -> Self {
         // The next command of a block or script may rely on this one having read everything.
-        if context.state.is_compound {
+        if context.state.operation.is_compound() {
             return Self::NONE;
         }
 

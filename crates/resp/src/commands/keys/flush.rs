@@ -58,7 +58,7 @@ fn flush(
     }
 
     if let Some(audit) = audit {
-        context.state.has_flushed = true;
+        context.state.effects.record_flush();
         context.view.audit_on_commit(audit);
     }
     Ok(Reply::OK)

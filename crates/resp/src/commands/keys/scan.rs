@@ -146,7 +146,8 @@ pub(crate) fn count(
 /// If the keys are too many for a command, hands their count over to the background.
 fn explain_count_error(context: &CommandContext<'_>, error: CommandError) -> CommandError {
     // A transaction has less time, and the deadline also passes if the client disconnects.
-    let has_had_full_time = !context.state.is_compound && Instant::now() >= context.deadline.at;
+    let has_had_full_time =
+        !context.state.operation.is_compound() && Instant::now() >= context.deadline.at;
     if !error.is_timeout() || !has_had_full_time {
         return error;
     }

@@ -83,9 +83,9 @@ pub(super) fn run_with_hints(
 
     // Remember whether the script calls a command that depends on this node. A follower runs such a
     // script itself the next time, instead of forwarding it to the leader first.
-    context.state.uses_node = false;
+    context.state.node_use.begin_script();
     let result = lua::run(context, invocation, access);
-    hints.uses_node.store(context.state.uses_node, Relaxed);
+    hints.uses_node.store(context.state.node_use.is_used(), Relaxed);
 
     // A `Text` error is a result of the script, while any other error has interrupted the script.
     let is_unfinished = result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)));

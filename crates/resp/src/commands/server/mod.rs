@@ -34,16 +34,15 @@ pub(super) fn echo(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandRe
 
 pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let CommandContext { node, view, state, .. } = context;
-    // This deliberate bug exists only in builds that check whether the fault tests detect it.
     if kvstore_service::deliberate_bug::is_enabled("shares-time") {
-        state.time_micros = Some(view.now().as_micros());
+        state.operation.time_micros(|| view.now().as_micros());
     }
 
     // All calls within one script or `MULTI` block return the same time. `node.time.next` makes the
     // times of separate calls on this node increase, even if the clock is slightly behind.
-    let micros = *state.time_micros.get_or_insert_with(|| {
-        node.time.next(|| node.service.store_clock().max(view.now()).as_micros())
-    });
+    let micros = state
+        .operation
+        .time_micros(|| node.time.next(|| node.service.store_clock().max(view.now()).as_micros()));
     let parts = [micros / 1_000_000, micros % 1_000_000];
     Ok(Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into()))
 }

@@ -178,7 +178,7 @@ fn order_of<'a>(
     let direction = options.direction;
 
     // Redis promises a repeatable order for a set if the result can end up in a write.
-    let may_be_written = options.destination.is_some() || context.state.is_in_script;
+    let may_be_written = options.destination.is_some() || context.state.operation.is_in_script();
     match options.by {
         SortBy::Weights(weights) => {
             Some(SortOrder { weights, comparison: options.comparison, direction })

@@ -289,7 +289,7 @@ impl BlockedConnection<'_, '_> {
             }
         };
 
-        if self.socket.stream.is_closed_by_peer() {
+        if self.socket.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(next)

@@ -153,7 +153,7 @@ impl Closing {
     pub(super) fn may_be_last_reply(&self, node: &RespNode, socket: &RespSocket) -> bool {
         let wants_to_close =
             self.is_rejecting || self.withholds_error || node.is_stopping.load(Ordering::Relaxed);
-        wants_to_close && !socket.output.is_empty()
+        wants_to_close && socket.has_output()
     }
 
     /// Makes the buffered replies the last ones, unless the client is in the middle of a pipeline.
@@ -175,10 +175,9 @@ impl Closing {
         }
 
         if withholds_error {
-            socket.output.clear();
+            socket.discard_output();
         }
-        // Corking holds the replies back, so that they arrive together with the close.
-        socket.stream.cork();
+        socket.cork();
         report_unavailable(node, socket);
         self.is_decided = true;
     }
@@ -199,7 +198,7 @@ pub(super) fn report_unavailable(node: &RespNode, socket: &RespSocket) {
 }
 
 async fn stays_silent(socket: &mut RespSocket) -> bool {
-    if !socket.input.is_empty() {
+    if socket.has_input() {
         return false;
     }
 

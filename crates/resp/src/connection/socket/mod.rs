@@ -17,11 +17,11 @@ use crate::node::mailbox::Mailbox;
 const MEMORY_FACTOR: u64 = 2;
 
 pub(crate) struct RespSocket {
-    pub(crate) stream: ClientStream,
+    stream: ClientStream,
     state: Arc<ConnectionState>,
     /// Received bytes that have not been parsed yet.
-    pub(crate) input: BytesMut,
-    pub(crate) output: Vec<u8>,
+    input: BytesMut,
+    output: Vec<u8>,
     /// The number of bytes received in this iteration of the connection's main loop, plus the
     /// earlier bytes that have not been processed yet. `reservation` covers their memory.
     received: usize,
@@ -78,6 +78,41 @@ impl RespSocket {
             self.backlog_budget = Some(budget.clone());
             self.reply_budget = reply_budget.clone();
         }
+    }
+
+    pub(crate) fn has_input(&self) -> bool {
+        !self.input.is_empty()
+    }
+
+    /// Returns the unparsed input, in which the parser may unquote the words of an inline command.
+    pub(crate) fn input(&mut self) -> &mut [u8] {
+        &mut self.input
+    }
+
+    pub(crate) fn discard_input(&mut self) {
+        self.input.clear();
+    }
+
+    pub(crate) const fn has_output(&self) -> bool {
+        !self.output.is_empty()
+    }
+
+    pub(crate) fn discard_output(&mut self) {
+        self.output.clear();
+    }
+
+    /// Holds back what is written next, so that it arrives together with the close.
+    pub(crate) fn cork(&mut self) {
+        self.stream.cork();
+    }
+
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        self.stream.is_closed_by_peer()
+    }
+
+    /// Returns the stream, so that it can be closed after the last reply has been sent.
+    pub(crate) const fn stream_to_close(&mut self) -> &mut ClientStream {
+        &mut self.stream
     }
 
     pub(crate) fn set_subscriber(&mut self, mailbox: Option<Arc<Mailbox>>) {

@@ -294,7 +294,7 @@ impl Subscriber {
             Some(())
         };
 
-        if socket.input.is_empty() {
+        if !socket.has_input() {
             tokio::select! {
                 () = counts.wait_until_announced() => {}
                 // An error recurs at the next read.

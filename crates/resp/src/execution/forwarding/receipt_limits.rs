@@ -19,7 +19,7 @@ impl TransactionPlan {
     pub(crate) fn has_filled_receipt(&self, state: &RunState) -> bool {
         self.may_end_early
             && self.origin == CommandOrigin::FollowerAfterConflict
-            && state.read_reply_bytes > CONTENDED_READ_BYTES_MAX
+            && state.effects.read_reply_bytes() > CONTENDED_READ_BYTES_MAX
     }
 
     /// On the leader, declines a first forwarded attempt whose reads are too large to be logged. On
@@ -29,7 +29,7 @@ impl TransactionPlan {
         &self,
         context: &mut CommandContext<'_>,
     ) -> Result<(), Obstacle> {
-        if context.state.writes == 0 {
+        if context.state.effects.writes() == 0 {
             return Ok(());
         }
 
@@ -47,6 +47,7 @@ impl TransactionPlan {
 /// Returns whether the replies to reads are too large to be logged in a receipt. Each write allows
 /// `LOGGED_READ_BYTES_PER_WRITE` bytes of such replies, up to `LOGGED_READ_BYTES_MAX` in total.
 fn has_large_reads(state: &RunState) -> bool {
-    let bytes_max = (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX);
-    state.read_reply_bytes > bytes_max
+    let bytes_max =
+        (state.effects.writes().max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX);
+    state.effects.read_reply_bytes() > bytes_max
 }

@@ -106,7 +106,7 @@ fn replace(
     }
 
     write(context, &stored)?;
-    context.state.has_added = true;
+    context.state.effects.record_addition();
 
     for library in stored.libraries.into_iter().filter(|library| names.contains(&library.name)) {
         audit(context, command, Some(library.name));
@@ -211,7 +211,7 @@ fn write(
 ) -> Result<(), CommandError> {
     context.view.write_libraries(libraries)?;
     // A command of the kind `Script` is not counted as a write by itself.
-    context.state.writes += 1;
+    context.state.effects.count_write();
     Ok(())
 }
 
@@ -219,5 +219,5 @@ fn write(
 fn audit(context: &mut CommandContext<'_>, command: &'static str, library: Option<String>) {
     let caller = context.view.caller();
     let audit = DeletionAudit::of_library(caller, context.client.peer, command, library);
-    context.state.library_audits.push(audit);
+    context.state.effects.add_audit(audit);
 }
