@@ -33,8 +33,8 @@ pub use data_dir::{
 };
 pub use disk::{file_system::trims_synchronously, free_space::WriteAvailability};
 pub use engine::{
-    ArchiveRoleFn, DiskUsage, Engine, PartialPrefetch, PrefetchedHeaders, ReclaimCounts,
-    WriteProposal,
+    ArchiveRoleFn, DiskUsage, Engine, PartialPrefetch, PrefetchedHeaders, PreparedWrite,
+    ReclaimCounts,
 };
 pub use inspect::{
     archive_location, archive_names, last_record, last_write, read_position, restore_point,

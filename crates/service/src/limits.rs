@@ -3,8 +3,7 @@
 //! The comments use the terms of [`transactions`](crate::transactions) and
 //! [`collections`](crate::collections), and also these:
 //!
-//! - An *async worker* is a Tokio thread, which must not block. A *queue worker* is a client that
-//!   takes jobs from a queue.
+//! - A *queue worker* is a client that takes jobs from a queue.
 //! - `INLINE_HEAD_*` and `INLINE_ELEMENTS_MAX` limit inline heads. In the other names, `INLINE`
 //!   means that work runs on an async worker instead of a blocking thread.
 //! - Below the free-space *floor*, the store rejects new data. The service still admits some small

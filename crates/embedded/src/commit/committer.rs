@@ -7,8 +7,8 @@
 //! 3. An [`OutcomeDelivery`] returns each outcome to its caller.
 //!
 //! A job leaves the queue exactly once: either the committer dequeues it, or it is withdrawn after
-//! a timeout or cancellation. The committer must not depend on engine internals, and it never reads
-//! from disk for a batch whose headers were prefetched.
+//! a timeout or cancellation. The committer must not depend on engine internals. It reads from the
+//! disk only what was not prefetched for a batch, or what has changed since then.
 //!
 //! A batch can announce a *successor*, which is a batch that will be submitted as soon as the first
 //! batch has its outcome. The committer then starts a [hold](super::queue) until the successor is
@@ -38,12 +38,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     bulk_gate::permit::BulkPermit,
-    job::{CommitterJob, CommitterTask, PendingRestore, PendingWrite},
+    job::{CommitterJob, CommitterTask, PendingRestore, QueuedWrite},
     progress::CommitterProgress,
     queue::{EnqueueError, JobQueue},
 };
 use crate::{
-    engine::{Engine, WriteProposal},
+    engine::{Engine, PreparedWrite},
     expiry::store_clock::StoreClock,
     limits::CLOSE_MS_MAX,
 };
@@ -109,7 +109,7 @@ impl Committer {
     /// Queues a batch and waits for its outcome. A bulk write keeps its permit during the commit.
     pub(crate) async fn submit(
         &self,
-        proposal: WriteProposal,
+        proposal: PreparedWrite,
         permit: Option<Box<BulkPermit>>,
     ) -> Result<Outcome, StoreError> {
         let (reply, response) = oneshot::channel();
@@ -117,7 +117,7 @@ impl Committer {
         let queue_wait = permit.as_ref().map_or(self.queue_wait, |permit| permit.queue_wait);
         let hold = proposal.batch.take_hold();
 
-        let job = CommitterJob::Write(PendingWrite { proposal, weight, permit, reply });
+        let job = CommitterJob::Write(QueuedWrite { proposal, weight, permit, reply });
         self.enqueue_and_wait(job, hold, response, queue_wait).await?.outcome
     }
 
@@ -348,7 +348,7 @@ impl<E: Engine> CommitWorker<E> {
     /// Collects queued writes into a group, up to the group size limits. A large write may only
     /// join a group that starts with a large write. Smaller writes at the front of the queue may
     /// already have waited for one large write, and must not wait for a second one.
-    fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
+    fn gather(&self, first: QueuedWrite) -> Vec<QueuedWrite> {
         let mut bytes = first.weight;
         let admits_large = first.is_large();
         let mut group = Vec::with_capacity(GROUP_INITIAL_CAPACITY);
@@ -369,7 +369,7 @@ impl<E: Engine> CommitWorker<E> {
     }
 
     /// Has the engine write a group, and replies to its waiters.
-    fn commit(&self, mut group: Vec<PendingWrite>) -> Result<(), FatalError> {
+    fn commit(&self, mut group: Vec<QueuedWrite>) -> Result<(), FatalError> {
         let permits = Vec::from_iter(group.iter_mut().filter_map(|pending| pending.permit.take()));
         self.record_group_size(&group);
         let (proposals, replies) =
@@ -396,7 +396,7 @@ impl<E: Engine> CommitWorker<E> {
         Ok(())
     }
 
-    fn record_group_size(&self, group: &[PendingWrite]) {
+    fn record_group_size(&self, group: &[QueuedWrite]) {
         self.metrics.record_group(group.len());
 
         let items = group.iter().map(|pending| pending.proposal.batch.items().len()).sum();
@@ -408,7 +408,7 @@ impl<E: Engine> CommitWorker<E> {
     #[expect(clippy::vec_box, reason = "each permit is already boxed")]
     fn apply(
         &self,
-        proposals: &[WriteProposal],
+        proposals: &[PreparedWrite],
         permits: Vec<Box<BulkPermit>>,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let proposed_stamp = self.time.begin_group();
@@ -427,7 +427,7 @@ impl<E: Engine> CommitWorker<E> {
 
     /// Delays the next group until the successors of these batches are queued. The time limit
     /// depends on the duration of the commit that began at `started`.
-    fn hold_for_successors(&self, proposals: &[WriteProposal], started: Instant) {
+    fn hold_for_successors(&self, proposals: &[PreparedWrite], started: Instant) {
         let until = Instant::now() + hold_time(started.elapsed());
         let hold = self.queue.hold(until);
         for proposal in proposals {
@@ -474,11 +474,11 @@ pub(super) struct OutcomeDelivery {
     /// Must be dropped first, so that the other waiters are not delayed while a large batch is
     /// freed.
     _others: PendingDeliveries,
-    _proposal: WriteProposal,
+    _proposal: PreparedWrite,
 }
 
 impl OutcomeDelivery {
-    pub(super) fn new(proposal: WriteProposal, outcome: WriteResult) -> Self {
+    pub(super) fn new(proposal: PreparedWrite, outcome: WriteResult) -> Self {
         Self { outcome, _others: PendingDeliveries::default(), _proposal: proposal }
     }
 }
@@ -490,7 +490,7 @@ struct PendingDeliveries(Vec<PendingDelivery>);
 struct PendingDelivery {
     waiter: oneshot::Sender<OutcomeDelivery>,
     outcome: WriteResult,
-    proposal: WriteProposal,
+    proposal: PreparedWrite,
 }
 
 impl Drop for PendingDeliveries {
@@ -513,7 +513,7 @@ impl PendingDeliveries {
 
 /// The batches of a group and the reply channel of each batch.
 struct GroupWaiters {
-    proposals: Vec<WriteProposal>,
+    proposals: Vec<PreparedWrite>,
     replies: Vec<oneshot::Sender<OutcomeDelivery>>,
 }
 

@@ -7,10 +7,10 @@ use kvstore_types::{RestoreBatch, RestoreOutcome};
 use tokio::sync::oneshot;
 
 use super::{bulk_gate::permit::BulkPermit, committer::OutcomeDelivery};
-use crate::engine::WriteProposal;
+use crate::engine::PreparedWrite;
 
 pub(super) enum CommitterJob {
-    Write(PendingWrite),
+    Write(QueuedWrite),
     Restore(PendingRestore),
     Task(CommitterTask),
 }
@@ -18,8 +18,8 @@ pub(super) enum CommitterJob {
 /// Work that runs on the committer thread between two groups. A fatal error stops the store.
 pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
 
-pub(super) struct PendingWrite {
-    pub(super) proposal: WriteProposal,
+pub(super) struct QueuedWrite {
+    pub(super) proposal: PreparedWrite,
     /// The approximate size of the batch in bytes, which counts toward `GROUP_BYTES_MAX`.
     pub(super) weight: usize,
     /// The permit of a bulk write, or `None` for a small write.
@@ -34,7 +34,7 @@ pub(super) struct PendingRestore {
     pub(super) reply: oneshot::Sender<Result<RestoreOutcome, StoreError>>,
 }
 
-impl PendingWrite {
+impl QueuedWrite {
     pub(super) fn is_large(&self) -> bool {
         self.permit.as_ref().is_some_and(|permit| permit.size == WriteSize::Large)
     }
@@ -45,7 +45,7 @@ impl CommitterJob {
     pub(super) fn reject(self, error: StoreError) {
         // Sending fails only if the caller is no longer waiting.
         match self {
-            Self::Write(PendingWrite { proposal, reply, .. }) => {
+            Self::Write(QueuedWrite { proposal, reply, .. }) => {
                 drop(reply.send(OutcomeDelivery::new(proposal, Err(error))));
             }
             Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),

@@ -8,7 +8,7 @@
 //! A write reaches the engine in these steps:
 //!
 //! 1. The request calls `prefetch`, which reads the stored headers of the batch's keys.
-//! 2. The batch and those headers are queued as a `WriteProposal`.
+//! 2. The batch and those headers are queued as a `PreparedWrite`.
 //! 3. The [committer](crate::commit::committer) passes several proposals to `apply` as one group.
 //!
 //! A *stamp* is the timestamp of a write, and a [`Position`] combines it with the revision. A
@@ -46,7 +46,7 @@ use crate::{
 
 /// A write batch that is submitted to an engine.
 #[derive(Debug, Clone)]
-pub struct WriteProposal {
+pub struct PreparedWrite {
     pub batch: Arc<WriteBatch>,
     /// Headers that were read before the batch was queued, so that the committer does not have to
     /// wait for the disk.
@@ -55,7 +55,7 @@ pub struct WriteProposal {
     pub class: SpaceClass,
 }
 
-impl WriteProposal {
+impl PreparedWrite {
     #[must_use]
     pub fn new(batch: Arc<WriteBatch>, headers: Option<PrefetchedHeaders>) -> Self {
         Self { class: SpaceClass::of(&batch), batch, headers }
@@ -113,7 +113,7 @@ pub trait Engine: Send + Sync + 'static {
     /// was written. An inner error affects only its batch, which was not applied.
     fn apply(
         &self,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     engine::{
-        Engine, PartialPrefetch, ReclaimCounts, WriteProposal, reference_model::MemoryEngine,
+        Engine, PartialPrefetch, PreparedWrite, ReclaimCounts, reference_model::MemoryEngine,
     },
     read_tier::ReadTier,
     tables::{EngineStats, layout::ExpiredEntry},
@@ -64,7 +64,7 @@ pub(crate) async fn wait_for_group_start(groups: &Semaphore) {
 #[rustfmt::skip]
 impl Engine for SlowDisk {
     fn name(&self) -> &'static str { "slow disk" }
-    fn apply(&self, group: &[WriteProposal], proposed_stamp: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[PreparedWrite], proposed_stamp: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         self.started.add_permits(1);
         let _disk = self.disk.blocking_lock();
         self.inner.apply(group, proposed_stamp)

@@ -64,7 +64,7 @@ async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
         let mutation =
             Mutation::Put { value: "a".into(), ttl: kvstore_types::Ttl::from_seconds(1).ok() };
         let batch = Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None));
-        engine.apply(&[crate::WriteProposal::new(batch, None)], last_write).expect("a write");
+        engine.apply(&[crate::PreparedWrite::new(batch, None)], last_write).expect("a write");
         let clock = Arc::new(ManualClock::at(last_write.plus_seconds(downtime_seconds)));
         let store: Arc<dyn Store> = EmbeddedStore::start(engine, clock, None).expect("threads");
         assert!(store.may_collect_garbage(), "deleted collections should always be collected");

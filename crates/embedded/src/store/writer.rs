@@ -16,7 +16,7 @@ use crate::{
         committer::Committer,
     },
     disk::free_space::WriteAvailability,
-    engine::{Engine, WriteProposal},
+    engine::{Engine, PreparedWrite},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper},
     store::{reads::EngineReader, watchdog},
     util::stop_signal::StoppableThread,
@@ -82,7 +82,7 @@ impl<E: Engine> EngineWriter<E> {
         batch: Arc<WriteBatch>,
         class: SpaceClass,
         reads: &EngineReader<E>,
-    ) -> Result<(WriteProposal, Option<Box<BulkPermit>>), StoreError> {
+    ) -> Result<(PreparedWrite, Option<Box<BulkPermit>>), StoreError> {
         // The size of a patch is unknown until the stored value has been read, so a batch with
         // patches passes the gate after the prefetch. Any other batch passes it first.
         let has_patches = batch.patches().next().is_some();
@@ -95,7 +95,7 @@ impl<E: Engine> EngineWriter<E> {
             Some(permit) => Box::pin(permit.await_prefetch(reads.prefetch(&batch))).await?,
             None => reads.prefetch(&batch).await?,
         };
-        let proposal = WriteProposal { batch, headers: Some(headers), class };
+        let proposal = PreparedWrite { batch, headers: Some(headers), class };
         if has_patches {
             permit = self.bulk_gate.enter(&proposal.batch, proposal.weight()).await?;
         }

@@ -3,8 +3,8 @@
 //!
 //! The entry under a collection's key is its *head*. It holds the expiry, and its media type names
 //! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
-//! is *paged*, which means that its head names a counted B+tree. The pages of that tree are *parts*,
-//! which are hidden entries under a reserved prefix. A paged collection stays paged until it is
+//! is *paged*, which means that its head names a counted B+tree. The pages of that tree are
+//! [parts](part_keys). A paged collection stays paged until it is
 //! empty. Elements are ordered by their [sort key](element), and the *rank* of an element is the
 //! number of elements that precede it.
 //!
@@ -12,9 +12,10 @@
 //! Storing one entry per element would write less data. However, each pop from a queue would then
 //! scan over the tombstones of earlier pops, and finding an element by rank would take linear time.
 //!
-//! Every change rewrites the head, so the head's revision guards all parts. A transaction reads
-//! parts without conditions and validates only the head. It may therefore see parts of different
-//! ages before its validation fails, and the tree must report any inconsistency as an error.
+//! Every change rewrites the head, so the head's revision guards the tree's parts. A transaction
+//! reads parts without conditions and validates only the head. It may therefore see parts of
+//! different ages before its validation fails, and the tree must report any inconsistency as an
+//! error.
 //!
 //! Deleting or overwriting a head takes constant time. The garbage collector removes the parts
 //! later.

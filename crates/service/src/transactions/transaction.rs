@@ -306,12 +306,12 @@ impl Transaction<dyn TransactionWork> {
             NextStep::Reply => TransactionEnd::Committed,
             NextStep::GiveUp => TransactionEnd::GaveUp,
             NextStep::Fail(error) => TransactionEnd::Failed(error),
-            NextStep::Retry => return Some(Continuation::SameGroup),
-            NextStep::RunInTurn => return Some(Continuation::InTurn),
-            NextStep::Split => return Some(Continuation::NewGroup),
+            NextStep::Retry => return Some(Continuation::Retry),
+            NextStep::RunInTurn => return Some(Continuation::RunInTurn),
+            NextStep::Split => return Some(Continuation::Split),
             NextStep::Requeue(mode) => {
                 self.state.mode = mode;
-                return Some(Continuation::LockQueue);
+                return Some(Continuation::Requeue);
             }
         };
 
@@ -320,12 +320,12 @@ impl Transaction<dyn TransactionWork> {
     }
 }
 
-/// Where a transaction makes its next attempt.
+/// The kinds of [`NextStep`] that the group must carry out, because they lead to another attempt.
 pub(super) enum Continuation {
-    SameGroup,
-    InTurn,
-    NewGroup,
-    LockQueue,
+    Retry,
+    RunInTurn,
+    Split,
+    Requeue,
 }
 
 impl LockRequest for BoxedTransaction {

@@ -8,8 +8,8 @@ use kvstore_types::Timestamp;
 
 use crate::Store;
 
-/// The deadlines that have passed for good. Code that deletes expired data takes this type instead
-/// of a [`Timestamp`], and can only get it from a store.
+/// The deadlines that have passed for good. Code above a store that deletes expired data takes this
+/// type instead of a [`Timestamp`], and can only get it from the store.
 ///
 /// ```compile_fail,E0451
 /// # use kvstore_storage::ConfirmedTime;

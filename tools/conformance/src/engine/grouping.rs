@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_embedded::{ReadTier, WriteProposal};
+use kvstore_embedded::{PreparedWrite, ReadTier};
 use kvstore_storage::EngineError;
 use kvstore_types::{
     Edit, Expiry, FailedPatch, Item, Kind, MediaType, Mutation, Outcome, Patch, PatchError,
@@ -266,16 +266,16 @@ fn metadata_survives_reopening(harness: EngineHarness) -> Result<(), CaseError> 
 fn prefetched_proposal(
     harness: &EngineHarness,
     item: kvstore_types::Item,
-) -> Result<WriteProposal, CaseError> {
-    let WriteProposal { batch, .. } = proposal(vec![item], None)?;
+) -> Result<PreparedWrite, CaseError> {
+    let PreparedWrite { batch, .. } = proposal(vec![item], None)?;
     let prefetched = match harness.engine.prefetch(&batch, ReadTier::Memory) {
         Err(EngineError::WouldBlock) => harness.engine.prefetch(&batch, ReadTier::Disk)?,
         from_memory => from_memory?,
     };
-    Ok(WriteProposal::new(batch, Some(prefetched)))
+    Ok(PreparedWrite::new(batch, Some(prefetched)))
 }
 
-fn apply_one(harness: &EngineHarness, proposal: WriteProposal) -> Result<Outcome, CaseError> {
+fn apply_one(harness: &EngineHarness, proposal: PreparedWrite) -> Result<Outcome, CaseError> {
     Ok(harness.engine.apply(&[proposal], START)?.remove(0)?)
 }
 

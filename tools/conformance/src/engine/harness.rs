@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_embedded::{Engine, ReadTier, WriteProposal};
+use kvstore_embedded::{Engine, PreparedWrite, ReadTier};
 use kvstore_types::{Applied, Entry, Header, Item, Key, Outcome, Projection, Revision, Timestamp};
 
 use crate::{CaseError, test_store};
@@ -167,6 +167,6 @@ impl EngineHarness {
 pub(super) fn proposal(
     items: Vec<Item>,
     idempotency: Option<&str>,
-) -> Result<WriteProposal, CaseError> {
-    Ok(WriteProposal::new(test_store::batch(items, idempotency)?, None))
+) -> Result<PreparedWrite, CaseError> {
+    Ok(PreparedWrite::new(test_store::batch(items, idempotency)?, None))
 }

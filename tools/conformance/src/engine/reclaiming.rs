@@ -1,7 +1,7 @@
 //! Engine-level cases for C18: which expired entries are due for reclaiming, and what reclaiming
 //! may modify.
 
-use kvstore_embedded::{ExpiredEntry, ReadTier, WriteProposal};
+use kvstore_embedded::{ExpiredEntry, PreparedWrite, ReadTier};
 use kvstore_storage::EngineError;
 use kvstore_types::{Kind, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
@@ -234,7 +234,7 @@ fn headers_prefetched_before_reclaiming_are_ignored(
     harness: EngineHarness,
 ) -> Result<(), CaseError> {
     harness.apply(vec![put_ttl("a", pattern(5000), 10), put("b", "x")])?;
-    let WriteProposal { batch, .. } =
+    let PreparedWrite { batch, .. } =
         proposal(vec![put("a", "new"), if_present(put("b", "y"))], None)?;
     let prefetched = match harness.engine.prefetch(&batch, ReadTier::Memory) {
         Err(EngineError::WouldBlock) => harness.engine.prefetch(&batch, ReadTier::Disk)?,
@@ -251,7 +251,7 @@ fn headers_prefetched_before_reclaiming_are_ignored(
     );
     // The time passed to `apply` is before the prefetched entry's expiration, but the store clock
     // is already past it.
-    let outcomes = harness.engine.apply(&[WriteProposal::new(batch, Some(prefetched))], START)?;
+    let outcomes = harness.engine.apply(&[PreparedWrite::new(batch, Some(prefetched))], START)?;
     let done = applied(
         outcomes.into_iter().next().ok_or_else(|| CaseError::Failed("no outcome".into()))??,
     )?;

@@ -16,7 +16,8 @@ use crate::transport::value_codec::{BodyReader, DecodeResult};
 
 /// A node's reply to a forwarded write.
 pub(crate) enum WriteReply<T> {
-    /// The node is not the leader and did not process the write.
+    /// The write was not processed, so it can be sent again. The node is not the leader, could not
+    /// be reached, or has revoked the request.
     NotLeader,
     Done(Result<T, StoreError>),
 }

@@ -26,7 +26,7 @@ use kvstore_storage::{DiskShortage, EngineError, SpaceClass, limits::RESERVE_FRE
 use super::database::DatabaseGeneration;
 use crate::{
     disk::free_space::threshold_bytes,
-    engine::WriteProposal,
+    engine::PreparedWrite,
     limits::{
         EARLY_FLUSH_BYTES_MIN, EXACT_SPACE_CHECK_BYTES, REMAINING_FREE_BYTES_MIN,
         SMALL_WRITE_BYTES_MAX,
@@ -36,7 +36,7 @@ use crate::{
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Measures the space for a group, or returns `None` if there is plenty or the floor is off.
-    pub(super) fn space_budget(&self, group: &[WriteProposal]) -> Option<SpaceBudget> {
+    pub(super) fn space_budget(&self, group: &[PreparedWrite]) -> Option<SpaceBudget> {
         let floor_bytes = self.disk.space().floor_bytes();
         let threshold_bytes = threshold_bytes(floor_bytes, self.storage().working_bytes());
         // In a cluster, the group must also fit on the other nodes that a commit needs.
@@ -85,7 +85,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
 /// Returns the free space with which the whole group certainly fits, by treating the group as one
 /// write of the class that must leave the most space.
-fn space_for_group(group: &[WriteProposal], threshold_bytes: u64) -> u64 {
+fn space_for_group(group: &[PreparedWrite], threshold_bytes: u64) -> u64 {
     let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
     let levels = group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes));
     let highest_level = levels.max().unwrap_or(0);
@@ -104,7 +104,7 @@ pub(super) struct SpaceBudget {
 
 impl SpaceBudget {
     /// Takes the space for a batch from the budget.
-    pub(super) fn admit(&mut self, proposal: &WriteProposal) -> Result<(), EngineError> {
+    pub(super) fn admit(&mut self, proposal: &PreparedWrite) -> Result<(), EngineError> {
         let bytes = proposal.weight() as u64;
         if !proposal.batch.only_deletes() {
             let level = proposal.class.min_free_bytes(self.threshold_bytes);
@@ -155,10 +155,10 @@ mod tests {
 
     use super::*;
 
-    fn put(bytes: usize, class: SpaceClass) -> WriteProposal {
+    fn put(bytes: usize, class: SpaceClass) -> PreparedWrite {
         let mutation = Mutation::Put { value: vec![0; bytes].into(), ttl: None };
         let item = Item { key: Key::new("k").unwrap(), mutation, condition: None };
-        WriteProposal { batch: WriteBatch::one(item, None).into(), headers: None, class }
+        PreparedWrite { batch: WriteBatch::one(item, None).into(), headers: None, class }
     }
 
     #[test]

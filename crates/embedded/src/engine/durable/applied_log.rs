@@ -81,8 +81,8 @@ impl AppliedLog {
         self.recent.lock()
     }
 
-    /// Makes `record` the last applied record, and returns the previous tip. The record's changes
-    /// must already be readable.
+    /// Makes `record` the last applied record, and returns the previous tip. The caller must have
+    /// added the record's changes, and must still hold the guards that make readers wait for them.
     pub(super) fn publish(&self, tip: AppliedLogTip, record: &CommitRecord) -> AppliedLogTip {
         self.record_recent_changes(record);
         std::mem::replace(&mut *self.tip.write(), tip)

@@ -22,7 +22,7 @@ use parking_lot::MutexGuard;
 
 use super::{DurableEngine, database::DatabaseGeneration, idempotency};
 use crate::{
-    engine::{PrefetchedHeaders, WriteProposal},
+    engine::{PrefetchedHeaders, PreparedWrite},
     log::{
         applied_state::AppliedState,
         commit_record::{
@@ -42,7 +42,7 @@ impl<T: StorageEngine> DurableEngine<T> {
     /// Commits a group under the write lock.
     pub(super) fn lock_and_commit(
         &self,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<GroupOutcomes, EngineError> {
         let _writer = self.lock_writer();
@@ -63,7 +63,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Evaluates and commits a group. The caller must hold the write lock.
     fn commit_group(
         &self,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<GroupOutcomes, EngineError> {
         // This is `None` if disk space need not be checked, for example because there is plenty.
@@ -97,10 +97,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     fn add_receipts(
         &self,
         record: &mut CommitRecord,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         outcomes: &[Result<Outcome, EngineError>],
     ) {
-        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(outcomes) {
+        for (PreparedWrite { batch, .. }, outcome) in group.iter().zip(outcomes) {
             // A batch without a net effect still has results, as when a pop cancels out a push.
             let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome else {
                 continue;
@@ -211,9 +211,9 @@ struct GroupEvaluation {
 /// Evaluates the batches that `admit` accepts. Each other batch fails with its error.
 fn evaluate_group<S: AppliedState>(
     state: &S,
-    proposals: &[WriteProposal],
+    proposals: &[PreparedWrite],
     proposed_stamp: Timestamp,
-    mut admit: impl FnMut(&WriteProposal) -> Result<(), EngineError>,
+    mut admit: impl FnMut(&PreparedWrite) -> Result<(), EngineError>,
 ) -> GroupEvaluation {
     let item_count = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     let changes = GroupChanges::new(state, item_count);
@@ -238,7 +238,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// none of its changes are added.
     fn add(
         &mut self,
-        proposal: &'a WriteProposal,
+        proposal: &'a PreparedWrite,
         proposed_stamp: Timestamp,
     ) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(proposal)?;
@@ -280,7 +280,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// Returns the current header of each item's key, including the group's changes so far.
     fn current_headers(
         &self,
-        proposal: &'a WriteProposal,
+        proposal: &'a PreparedWrite,
     ) -> Result<Vec<Option<Header>>, EngineError> {
         let recent = self.state.recent_changes();
         let items = proposal.batch.items().iter().enumerate();
@@ -293,7 +293,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     #[inline]
     fn current_header(
         &self,
-        proposal: &WriteProposal,
+        proposal: &PreparedWrite,
         index: usize,
         key: &Key,
         recent: &RecentChanges,
@@ -315,7 +315,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     }
 
     /// Returns the current value of a key, including the group's changes so far.
-    fn value(&self, proposal: &WriteProposal, key: &Key) -> Result<Value, EngineError> {
+    fn value(&self, proposal: &PreparedWrite, key: &Key) -> Result<Value, EngineError> {
         if let Some(NewState::Put(_, value)) = self.changes.new_state(key) {
             return Ok(value.clone());
         }
@@ -342,7 +342,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// key.
     fn prefetched<'b>(
         &self,
-        proposal: &'b WriteProposal,
+        proposal: &'b PreparedWrite,
         key: &Key,
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
@@ -401,7 +401,7 @@ impl<'a> GroupChanges<'a> {
     /// missing and changes nothing, so the entries would reappear if the clock moved back.
     fn remove_expired_deleted_keys(
         &mut self,
-        proposal: &'a WriteProposal,
+        proposal: &'a PreparedWrite,
         headers: &[Option<Header>],
         now: Timestamp,
     ) {
@@ -468,6 +468,6 @@ fn stored_bytes(key: &IdempotencyKey, record: &IdempotencyRecord) -> u64 {
     u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
 }
 
-fn has_removal(group: &[WriteProposal]) -> bool {
+fn has_removal(group: &[PreparedWrite]) -> bool {
     group.iter().any(|proposal| proposal.class == SpaceClass::Removal)
 }

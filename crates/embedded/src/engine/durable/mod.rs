@@ -71,7 +71,7 @@ use self::{
     write_back::thread::WriteBackThread,
 };
 use super::{
-    ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, PartialPrefetch, ReclaimCounts, WriteProposal,
+    ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, PartialPrefetch, PreparedWrite, ReclaimCounts,
 };
 use crate::{
     disk::{
@@ -122,7 +122,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn apply(
         &self,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         self.lock_and_commit(group, proposed_stamp)

@@ -21,7 +21,7 @@ use kvstore_types::{
 use parking_lot::RwLock;
 
 use self::contents::{MemoryContents, value_len};
-use super::{Engine, PartialPrefetch, PrefetchedHeaders, ReclaimCounts, WriteProposal};
+use super::{Engine, PartialPrefetch, PrefetchedHeaders, PreparedWrite, ReclaimCounts};
 use crate::{
     read_tier::ReadTier,
     tables::{EngineStats, layout::ExpiredEntry},
@@ -47,7 +47,7 @@ impl Engine for MemoryEngine {
 
     fn apply(
         &self,
-        group: &[WriteProposal],
+        group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut contents = self.contents.write();

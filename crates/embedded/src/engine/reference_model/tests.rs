@@ -7,16 +7,16 @@ use kvstore_types::{IdempotencyKey, Item, Mutation, Outcome, limits::IDEMPOTENCY
 
 use super::{records::IdempotencyRecords, *};
 
-fn put(key: &str, idempotency: Option<&str>) -> WriteProposal {
+fn put(key: &str, idempotency: Option<&str>) -> PreparedWrite {
     let mutation = Mutation::Put { value: "value".into(), ttl: None };
     let item = Item { key: Key::new(key).unwrap(), mutation, condition: None };
-    WriteProposal::new(
+    PreparedWrite::new(
         Arc::new(WriteBatch::one(item, idempotency.map(|key| IdempotencyKey::new(key).unwrap()))),
         None,
     )
 }
 
-fn apply(engine: &MemoryEngine, proposal: WriteProposal, at: i64) -> Outcome {
+fn apply(engine: &MemoryEngine, proposal: PreparedWrite, at: i64) -> Outcome {
     let at = Timestamp::from_micros(at);
     engine.apply(&[proposal], at).unwrap().remove(0).unwrap()
 }

@@ -8,7 +8,7 @@ use kvstore_types::{
 use super::*;
 use crate::{
     config::EmbeddedConfig,
-    engine::{WriteProposal, reference_model::MemoryEngine},
+    engine::{PreparedWrite, reference_model::MemoryEngine},
     expiry::clock_discipline::tests::SimulatedClock,
     read_tier::ReadTier,
     rocksdb::{RocksEngine, deletes_skipped_by},
@@ -45,7 +45,7 @@ impl<E: Engine> SweeperHarness<E> {
         };
         let batch = Arc::new(WriteBatch::new(keys.map(item).collect(), None).expect("a batch"));
         let outcome =
-            self.committer.submit(WriteProposal::new(batch, None), None).await.expect("a write");
+            self.committer.submit(PreparedWrite::new(batch, None), None).await.expect("a write");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
     }
 

@@ -11,7 +11,7 @@ use kvstore_types::{Item, Key, Mutation, Projection, Timestamp, WriteBatch};
 use super::*;
 use crate::{
     config::EmbeddedConfig,
-    engine::{Engine, WriteProposal},
+    engine::{Engine, PreparedWrite},
     read_tier::ReadTier,
     rocksdb::RocksEngine,
 };
@@ -35,7 +35,7 @@ fn write(engine: &RocksEngine, numbers: Range<u64>, length: Option<u64>) {
     };
     let batch = WriteBatch::new(numbers.map(item).collect(), None).expect("a batch");
     let headers = engine.prefetch(&batch, ReadTier::Disk).expect("headers");
-    engine.apply(&[WriteProposal::new(batch.into(), Some(headers))], NOW).expect("a commit");
+    engine.apply(&[PreparedWrite::new(batch.into(), Some(headers))], NOW).expect("a commit");
     // Each call waits only briefly for the background thread.
     assert!((0..60).any(|_| engine.database.load().try_write_back()));
 }

@@ -1,5 +1,6 @@
-//! A small hash without field TTLs is a *document*, which is one entry with a JSON object. Any other
-//! hash is a [`Collection`](kvstore_service::Collection), which the service implements.
+//! A small hash without field TTLs is stored as its document, the JSON object that HTTP clients
+//! see. Any other hash is a [`Collection`](kvstore_service::Collection), which the service
+//! implements.
 //!
 //! `document` has the parsed form of a document, `element` decodes its names and values, and `cache`
 //! reads it from the view and writes it back.

@@ -93,7 +93,7 @@ impl TransactionOutcome {
     }
 
     /// Returns the response that a transaction with this outcome will have if it commits. The
-    /// caller attaches this *receipt* to the transaction's writes.
+    /// caller attaches it as a receipt to the transaction's writes.
     pub(crate) fn receipt(&self) -> Receipt {
         // The wire size of the successful replies rules out a large receipt without encoding it.
         if let Self::Committed(done) = self

@@ -104,7 +104,8 @@ impl Session<'_> {
     }
 }
 
-/// The bytes of elements that count as one *step*, the unit of a transaction's estimated work.
+/// The bytes of elements that count as one of
+/// [`TransactionSpec::steps`](crate::TransactionSpec::steps).
 const BYTES_PER_STEP: usize = 64;
 
 /// A forwarded operation on one collection. The leader declines one that it does not know.
@@ -177,7 +178,7 @@ impl Service {
     /// Returns `None` if this node loses its leadership before it has applied the request.
     ///
     /// `id` identifies a request that another node has forwarded. The outcome is then logged as a
-    /// *receipt*, from which that node learns the outcome even if the response is lost.
+    /// receipt, from which that node learns the outcome even if the response is lost.
     async fn run_locally(
         &self,
         key: Key,

@@ -265,7 +265,7 @@ impl Collection {
         &self,
         view: &mut TransactionView,
     ) -> Result<(), ViewError> {
-        self.reminder.repeat(view, &self.elements)
+        self.reminder.write_without_recording(view, &self.elements)
     }
 
     /// Replaces a reminder that has been handled and deleted. The hash must then be saved.

@@ -264,7 +264,7 @@ impl Collection {
             if self.expiry().has_only_deletable_fields(view)? {
                 return Ok(SavedForm::Nothing);
             }
-            self.reminder.update(view, &self.elements)?;
+            self.reminder.prepare_save(view, &self.elements)?;
 
             // If that has ended its use of field TTLs, a hash cannot stay inline. It becomes a JSON
             // object, or it becomes paged if that object would be too large for a value.

@@ -2,7 +2,7 @@
 //! and patch hashes over HTTP. That object is the hash's *document*. A hash is stored in one of
 //! three forms:
 //!
-//! - A small hash without field TTLs is its document, which needs no conversion.
+//! - A small hash without field TTLs is stored as its document, which needs no conversion.
 //! - A small hash with field TTLs has an inline head.
 //! - A large hash has a paged head.
 //!

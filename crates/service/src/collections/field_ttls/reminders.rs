@@ -73,7 +73,7 @@ impl HashReminder {
     ///
     /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
     /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
-    pub(in crate::collections) fn update(
+    pub(in crate::collections) fn prepare_save(
         &mut self,
         view: &mut TransactionView,
         fields: &RankedElements,
@@ -100,15 +100,16 @@ impl HashReminder {
         self.write_reminders(view, fields, fields.key(), earliest)
     }
 
-    /// Gives a hash that has no fields to delete the reminders that it needs from now on.
+    /// Writes the next reminders of a hash whose reminder was due, although no field had to be
+    /// deleted.
     pub(in crate::collections) fn renew(
         &mut self,
         view: &mut TransactionView,
         fields: &RankedElements,
     ) -> Result<(), ViewError> {
         let Some(earliest) = ExpiryLookup::new(fields, *self).earliest_deadline(view)? else {
-            // `Missing` makes `update` look for a deadline. It finds none, so saving returns the
-            // hash to the form that it had without field TTLs.
+            // `Missing` makes `prepare_save` look for a deadline. It finds none, so saving returns
+            // the hash to the form that it had without field TTLs.
             self.state = ReminderState::Missing;
             self.must_be_saved = true;
             return Ok(());
@@ -129,7 +130,7 @@ impl HashReminder {
     }
 
     /// Writes the reminders for the earliest deadline, without recording them in the head.
-    pub(in crate::collections) fn repeat(
+    pub(in crate::collections) fn write_without_recording(
         self,
         view: &mut TransactionView,
         fields: &RankedElements,

@@ -1,5 +1,5 @@
-//! The keys of parts. Besides the trees of paged collections, parts hold the service's other
-//! hidden data.
+//! The keys of *parts*, which are the hidden entries that hold the trees of paged collections and
+//! the service's other data.
 //!
 //! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!

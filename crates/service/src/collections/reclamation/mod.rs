@@ -1,9 +1,9 @@
 //! The background task that deletes the expired fields of hashes.
 //! [`field_ttls`](super::field_ttls) describes the steps that lead here.
 //!
-//! This file starts a round every `RECLAIM_INTERVAL_MS`. The round (`round.rs`) lists the due
-//! [reminders](super::field_ttls::reminders) in pages, whose length `pace.rs` chooses. It runs one
-//! transaction (`transaction.rs`) for each reminder.
+//! This file starts a round every `RECLAIM_INTERVAL_MS`, or less often on a busy store. The round
+//! (`round.rs`) lists the due [reminders](super::field_ttls::reminders) in pages, whose length
+//! `pace.rs` chooses. It runs one transaction (`transaction.rs`) for each reminder.
 //!
 //! In a cluster only the leader runs the task. On PostgreSQL every node does, and the conditions of
 //! its transactions make that harmless.

@@ -1,6 +1,6 @@
 //! One *attempt* of a group: it reads the declared keys into a view, executes the transactions on
-//! that view, and commits one batch. An attempt only reports outcomes, and each transaction decides
-//! what follows from them.
+//! that view, and commits one batch. The result is one outcome for the group. A transaction that
+//! gets its own outcome while it executes takes its next step before the commit.
 
 use std::{sync::Arc, time::Instant};
 
@@ -268,15 +268,17 @@ impl TransactionGroup {
             return Ok(AttemptOutcome::Invalidated);
         }
 
-        let only_fences =
+        // A batch that has writes although no transaction has written only rewrites keys unchanged
+        // (see `read_only.rs`).
+        let only_rewrites =
             self.transactions.iter().all(|transaction| transaction.usage().writes == 0);
         let verdict = match batch {
             // These keys have changed while the transactions ran, so the store need not be asked.
             _ if !changed_keys.is_empty() => Verdict::KeysChanged(changed_keys),
             None => Verdict::Accepted,
             Some(batch) if is_read_only => self.validate_reads(batch, pages).await?,
-            Some(batch) if only_fences && !may_be_stale => {
-                Box::pin(self.fence_or_validate(batch, pages)).await?
+            Some(batch) if only_rewrites && !may_be_stale => {
+                Box::pin(self.rewrite_or_validate(batch, pages)).await?
             }
             Some(batch) => self.write(batch, pages).await?,
         };

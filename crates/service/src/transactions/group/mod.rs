@@ -210,10 +210,10 @@ impl TransactionGroup {
 
             match transaction.end_attempt(outcome, self.kind) {
                 None => {}
-                Some(Continuation::SameGroup) => self.transactions.push(transaction),
-                Some(Continuation::InTurn) => self.in_turn.push_back(transaction),
-                Some(Continuation::NewGroup) => to_new_groups.push(transaction),
-                Some(Continuation::LockQueue) => to_lock_queue.push(transaction),
+                Some(Continuation::Retry) => self.transactions.push(transaction),
+                Some(Continuation::RunInTurn) => self.in_turn.push_back(transaction),
+                Some(Continuation::Split) => to_new_groups.push(transaction),
+                Some(Continuation::Requeue) => to_lock_queue.push(transaction),
             }
         }
 

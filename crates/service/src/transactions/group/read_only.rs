@@ -76,7 +76,7 @@ impl TransactionGroup {
         Ok(Some(view))
     }
 
-    pub(super) async fn fence_or_validate(
+    pub(super) async fn rewrite_or_validate(
         &mut self,
         batch: WriteBatch,
         pages: CheckedPages,
@@ -98,7 +98,7 @@ fn check_of(item: &Item) -> Item {
     Item { key: item.key.clone(), mutation: Mutation::Check, condition: item.condition }
 }
 
-/// A fence is admitted like a deletion, so a disk that rejects it rejects every write.
+/// A rewrite is admitted like a deletion, so a disk that rejects it rejects every write.
 fn accepts_no_writes(error: &ServiceError) -> bool {
     !error.is_outcome_unknown()
         && matches!(error.reason(), Some(DatabaseReadOnly | DataDamaged | DiskFull))

@@ -130,7 +130,7 @@ impl TransactionView {
         self.now
     }
 
-    /// Returns those of the deadlines up to [`Self::now`] that have passed for good.
+    /// Returns the time that decides what may be deleted, which is never later than [`Self::now`].
     pub(crate) fn confirmed_time(&self) -> ConfirmedTime {
         self.reader.store().confirmed_time().up_to(self.now)
     }

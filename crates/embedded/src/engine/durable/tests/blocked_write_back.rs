@@ -23,7 +23,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     let mut write = |groups: u32| {
         for _ in 0..groups {
             let batch = rng.batch(model.position().revision);
-            let group = [WriteProposal::new(batch, None)];
+            let group = [PreparedWrite::new(batch, None)];
             let found = engine.apply(&group, START).expect("the write should be logged");
             let expected = model.apply(&group, START).expect("the model should accept the write");
             assert_eq!(format!("{found:?}"), format!("{expected:?}"));
@@ -64,10 +64,10 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     assert_eq!(database.dirty.lock().change_count(), 0);
 }
 
-pub(super) fn put(value: Value, request: Option<&str>) -> WriteProposal {
+pub(super) fn put(value: Value, request: Option<&str>) -> PreparedWrite {
     let item =
         Item { key: test_key(0), mutation: Mutation::Put { value, ttl: None }, condition: None };
-    WriteProposal::new(
+    PreparedWrite::new(
         Arc::new(WriteBatch::one(
             item,
             request.map(|key| IdempotencyKey::new(key).expect("a key")),
@@ -78,7 +78,7 @@ pub(super) fn put(value: Value, request: Option<&str>) -> WriteProposal {
 
 /// Applies batches one by one while write-back is blocked, and returns which of them were
 /// idempotent replays. Panics if the committer blocks too.
-fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<WriteProposal>) -> Vec<bool> {
+fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<PreparedWrite>) -> Vec<bool> {
     let (database, (reply, receiver)) = (engine.database.load_full(), channel());
     let apply = |proposal| match engine
         .apply(&[proposal], START)

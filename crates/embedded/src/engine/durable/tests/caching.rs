@@ -15,7 +15,7 @@ pub(super) fn put_all(engine: &RocksEngine, keys: &[Key], value: Vec<u8>) {
     let mutation = Mutation::Put { value: value.into(), ttl: None };
     let item = |key: &Key| Item { key: key.clone(), mutation: mutation.clone(), condition: None };
     let batch = WriteBatch::new(keys.iter().map(item).collect(), None).expect("a batch");
-    let outcomes = engine.apply(&[WriteProposal::new(batch.into(), None)], START);
+    let outcomes = engine.apply(&[PreparedWrite::new(batch.into(), None)], START);
     assert!(matches!(outcomes.as_deref(), Ok([Ok(Outcome::Applied(_))])), "{outcomes:?}");
 }
 

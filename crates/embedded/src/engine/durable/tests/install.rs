@@ -18,7 +18,7 @@ fn item(key: u64, value: Option<u8>) -> Item {
 fn write(engine: &RocksEngine, items: Vec<Item>) {
     let batch = Arc::new(WriteBatch::new(items, None).expect("a batch"));
     let outcomes = engine
-        .apply(&[WriteProposal::new(batch, None)], START)
+        .apply(&[PreparedWrite::new(batch, None)], START)
         .expect("the write should be logged");
     assert!(matches!(outcomes[..], [Ok(Outcome::Applied(_))]), "{outcomes:?}");
 }
@@ -48,7 +48,7 @@ fn install_invalidates_cache_and_prefetched_headers() {
     let group = [item(1, Some(3)), Item { condition: Some(Condition::Absent), ..item(0, Some(3)) }]
         .map(|item| {
             let batch = Arc::new(WriteBatch::one(item, None));
-            WriteProposal {
+            PreparedWrite {
                 class: kvstore_storage::SpaceClass::Ordinary,
                 headers: Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers")),
                 batch,

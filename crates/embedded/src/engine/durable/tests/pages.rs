@@ -15,7 +15,7 @@ fn key(number: usize) -> Key {
 }
 
 /// Returns a write that stores, deletes or lets expire a run of keys.
-fn write((first, count, action): (usize, usize, u8)) -> WriteProposal {
+fn write((first, count, action): (usize, usize, u8)) -> PreparedWrite {
     let put = |length, ttl| Mutation::Put { value: vec![action; length].into(), ttl };
     let item = |number| Item {
         key: key(number),
@@ -28,7 +28,7 @@ fn write((first, count, action): (usize, usize, u8)) -> WriteProposal {
         condition: None,
     };
     let batch = WriteBatch::new((first..first + count).map(item).collect(), None);
-    WriteProposal::new(batch.expect("a batch").into(), None)
+    PreparedWrite::new(batch.expect("a batch").into(), None)
 }
 
 fn scans(first: usize, last: usize) -> impl Strategy<Value = RangeQuery> {

@@ -51,7 +51,7 @@ fn range_delete_uses_its_listed_headers_only_while_they_are_current() {
         let (engine, snapshot) = (open(dir.path()), dir.path().join("copy"));
         let apply = |batch: WriteBatch| {
             let headers = Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers"));
-            engine.apply(&[WriteProposal::new(batch.into(), headers)], START).expect("a write")
+            engine.apply(&[PreparedWrite::new(batch.into(), headers)], START).expect("a write")
         };
         let keys = test_keys(0..100);
         put_all(&engine, &keys[1..], vec![1]);

@@ -82,7 +82,7 @@ fn compare(engine: &RocksEngine, model: &MemoryEngine, claim: HeaderClaim) -> Re
         let last = model.position().revision;
         let load = |batch: Arc<WriteBatch>| {
             let headers = Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers"));
-            WriteProposal::new(batch, headers)
+            PreparedWrite::new(batch, headers)
         };
         let next: Vec<_> = (0..=rng.below(3)).map(|_| load(rng.batch(last))).collect();
         let mut group = std::mem::replace(&mut waiting, next);
