@@ -16,7 +16,7 @@ use crate::{
     error::ArchiveError, history::ArchivedHistory, object::ArchiveObject, scan::ArchiveScan,
 };
 
-/// What the last scan found. Each scan replaces it, and a verification only advances `log_from`.
+/// The result of the last scan. Each scan replaces it, and a verification only advances `log_from`.
 #[derive(Default)]
 pub(super) struct ExpectedObjects {
     /// The paths of up to three objects that a restore needs: the manifest of the newest usable

@@ -15,7 +15,7 @@ use crate::{
     transport::{node_status::LeaderEligibility, peers::Peers},
 };
 
-/// Describes all members. It has no state of its own.
+/// Describes all members. It keeps no state.
 pub(crate) struct ClusterView<E: Replica> {
     id: u64,
     engine: Arc<E>,

@@ -3,7 +3,7 @@
 //!
 //! The [`Poller`] is the only part of this folder that talks to other nodes. It fills
 //! [`PollReplies`] and [`QuorumSpace`]. [`ClusterView`], [`Availability`] and [`NodeHealth`] derive
-//! their answers from that state without waiting.
+//! their responses from that state without waiting.
 
 pub(crate) mod availability;
 pub(crate) mod cluster_view;

@@ -1,4 +1,4 @@
-//! A running cluster node. [`LocalMember`] composes the components, and has no state of its own.
+//! A running cluster node. [`LocalMember`] composes the components, and keeps no other state.
 //!
 //! Work reaches the components in three ways: from this node's clients through `store`, from other
 //! nodes through `request_handler`, and from the background loops in `tasks`.

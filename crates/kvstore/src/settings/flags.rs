@@ -1,7 +1,7 @@
 //! Defines the server settings. `kvstore config` prints them in the order of the fields, while
 //! `--help` groups them by heading.
 //!
-//! The settings of some features are types of their own, each in the file that validates them. They
+//! The settings of some features are separate types, each in the file that validates them. They
 //! are flattened, so their flags and their names in the settings file have no prefix.
 
 use std::{net::SocketAddr, path::PathBuf};

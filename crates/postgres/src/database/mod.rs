@@ -19,7 +19,7 @@
 //! | `pool` | The open connections, and what they have learned about the database |
 //! | `schema` | Migrations and other changes of the tables |
 //! | `connect` | Opening a connection |
-//! | `errors` | What an error of the database means for the caller |
+//! | `errors` | The meaning of a database error for the caller |
 //! | `statements` | The prepared statements, whose text is in `sql/` |
 //!
 //! Reads and writes share the store clock (`store_clock.rs`) and the revision sequence

@@ -66,7 +66,7 @@ enum GetStep {
 }
 
 impl RespConnection<'_> {
-    /// Answers the `GET` requests in order. Each batch buffers replies until it meets a key
+    /// Serves the `GET` requests in order. Each batch buffers replies until it meets a key
     /// whose reply it cannot buffer. The session is paused during waits for the
     /// client, so that it does not count against the limit on requests in flight.
     pub(super) async fn get_all(

@@ -3,7 +3,7 @@
 //! and a busy connection regularly yields to the others.
 //!
 //! A client's pipeline can span many iterations. Each iteration therefore tells `Closing` what has
-//! arrived and what has been answered, so that a stopping node does not close the connection in the
+//! arrived and what has got its reply, so that a stopping node does not close the connection in the
 //! middle of a pipeline.
 
 use std::{
@@ -164,7 +164,7 @@ impl<'a> RespConnection<'a> {
         }
     }
 
-    /// Returns whether the connection may be closed to make room for another one.
+    /// Returns whether the connection may be closed to free a slot for another one.
     fn may_be_evicted(&self) -> bool {
         self.multi.is_empty() && !self.client.no_evict
     }

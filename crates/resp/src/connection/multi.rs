@@ -29,7 +29,7 @@ use crate::{
     protocol::reply::Reply,
 };
 
-/// What a connection has collected for its next `EXEC`.
+/// The state that a connection collects for its next `EXEC`.
 #[derive(Default)]
 pub(super) struct MultiState {
     block: Option<Box<OpenBlock>>,

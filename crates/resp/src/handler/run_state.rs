@@ -22,7 +22,7 @@ pub(crate) struct RunState {
     pub(crate) effects: Effects,
 }
 
-/// What the commands have changed so far, beyond the writes that the view holds.
+/// The changes that the commands have made so far, beyond the writes that the view holds.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// The number of commands that have written, including those that scripts called.
@@ -89,7 +89,7 @@ impl Effects {
     }
 }
 
-/// What a command may need to know about the operation that it belongs to.
+/// The properties of an operation that its commands may need.
 #[derive(Default)]
 pub(crate) struct CurrentOperation {
     is_compound: bool,

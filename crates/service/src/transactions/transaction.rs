@@ -5,7 +5,7 @@
 //!
 //! - Its deadline covers all waiting and retrying. After the deadline, it is `Overdue`.
 //! - Its time limit covers one execution, so that it cannot delay others. After that limit, it is
-//!   `TooSlow`, and starts again on a blocking thread or in a group of its own.
+//!   `TooSlow`, and starts again on a blocking thread or in a separate group.
 
 use std::time::Instant;
 
@@ -30,7 +30,7 @@ pub(super) struct Transaction<W: ?Sized> {
     id: u64,
     spec: TransactionSpec,
     state: RetryState,
-    /// What the latest execution has done.
+    /// The reads and writes of the latest execution.
     usage: KeyUsage,
     /// Set if the attempt has ended earlier for this transaction than for its group.
     own_outcome: Option<AttemptOutcome>,
@@ -139,7 +139,7 @@ enum NextStep {
     /// on its own, and keeps its locks.
     Split,
     /// Run with a commit of its own after the earlier transactions of the group. The group keeps
-    /// all of its locks meanwhile.
+    /// all of its locks until then.
     RunInTurn,
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn take_snapshot(
         "archived a snapshot"
     );
 
-    // This snapshot becomes the newest of the `BaseSnapshots` unless a gap has occurred meanwhile.
+    // This snapshot becomes the newest of the `BaseSnapshots` unless a gap occurs before it ends.
     // `since` remains the timestamp of the oldest base.
     let mut status = context.status.lock();
     if !status.has_gap_since(at_start.gaps) {

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Answers questions about the deadlines of an open hash. It never changes the fields.
+/// Reads the deadlines of an open hash. It never changes the fields.
 pub(in crate::collections) struct ExpiryLookup<'a> {
     fields: &'a RankedElements,
     /// The reminder often shows without a read that no field has expired.

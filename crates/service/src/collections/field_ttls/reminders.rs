@@ -26,7 +26,7 @@ use crate::{
 
 const MINUTE_MS: u64 = 60_000;
 
-/// What an open collection knows about its reminders.
+/// The state of the reminders of an open collection.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::collections) struct HashReminder {
     state: ReminderState,

@@ -10,8 +10,8 @@
 //! consumer    name, seen time, active time, table of the IDs of its pending entries
 //! ```
 //!
-//! `StreamGroups` has the operations. It reads and writes through `storage.rs`, which alone changes
-//! the groups' share of the head.
+//! `StreamGroups` has the operations. It reads and writes through `storage.rs`, which is the only
+//! file that changes the groups' share of the head.
 
 #![allow(clippy::missing_errors_doc, reason = "every method fails as `ViewError` describes")]
 

@@ -28,7 +28,7 @@ use self::{
 use super::{head::CollectionHead, page::TreePage, part_keys::TreeId};
 use crate::{TransactionView, ViewError, limits::CHECKED_PAGES_MAX};
 
-/// What a view has learned about the trees of its collections.
+/// The pages that a view has read from the trees of its collections.
 pub(crate) struct PageCache {
     /// These include pending writes.
     pages: CheckedPages,

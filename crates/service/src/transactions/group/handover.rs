@@ -55,7 +55,7 @@ impl Handover {
         batch.with_successor(self.hold.take())
     }
 
-    /// Records that the store has answered a write, whatever its outcome.
+    /// Records that the store has responded to a write, whatever its outcome.
     pub(super) fn record_write(&mut self, batch: &WriteBatch, elapsed: Duration) {
         self.hold = batch.take_hold();
         self.commit_time = elapsed;

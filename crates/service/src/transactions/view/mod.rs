@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `Slots` | The stored entry and the pending write of each key, and the savepoints |
 //! | `StoreReader` | How and where further keys are read, and why a closure was interrupted |
-//! | `ReadValidation` | What is known about the consistency of the reads |
+//! | `ReadValidation` | Whether the reads are known to be consistent |
 //! | `ViewLimits` | The memory and the limits that the transactions share |
 //! | `CurrentTransaction` | The running transaction's caller, its time and the keys that it has used |
 //! | `PartCache`, `PageCache` | The parts and the decoded pages of collections |
@@ -121,7 +121,7 @@ impl Service {
     }
 }
 
-/// What a running transaction can ask and declare, apart from its keys.
+/// The operations of a running transaction that concern no key.
 impl TransactionView {
     /// Returns the store clock, which does not advance during a transaction. It decides what is
     /// visible, whereas `confirmed_time` decides what may be deleted.
@@ -403,7 +403,7 @@ impl TransactionView {
 
     /// If a transaction has only read one stored entry, removes that read from the commit and
     /// returns `true`. Such a read is already linearizable, so it does not have to wait for the
-    /// commit. That matters for scripts that only read, beside writes to a slow disk.
+    /// commit. That matters for scripts that only read, while others write to a slow disk.
     pub(super) fn try_detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
         // The transaction has written, or may have seen an earlier one's uncommitted write.

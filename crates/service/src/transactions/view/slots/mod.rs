@@ -357,8 +357,7 @@ impl KeySlot {
     }
 }
 
-/// What the transaction depends on in the stored entry. It becomes a condition of the
-/// commit.
+/// How the transaction depends on the stored entry. It becomes a condition of the commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReadDependency {
     Nothing,
