@@ -5,7 +5,8 @@
 //! this node's own log. If the reply is lost, this node asks the leader to [revoke](super) the
 //! request. The log then either has the receipt or never will.
 //!
-//! `WriteReply::NotLeader` stands for every case in which the request was certainly not applied.
+//! `WriteReply::NotLeader` means that the request was certainly not applied, and is worth
+//! repeating. That includes a failed connection.
 
 use std::{
     pin::{Pin, pin},
@@ -215,7 +216,8 @@ impl<E: Replica> Forwarder<E> {
         match decoded {
             Ok((WriteReply::Done(Err(error)), _)) => WriteReply::Done(Err(error.at_node(url))),
             Ok((reply, applied_on_leader)) => {
-                // This lets a client see its own write even in stale reads on this node.
+                // This lets a client see its own write even in stale reads on this node, unless
+                // the node is too far behind.
                 let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(applied_on_leader)).await;
                 reply
             }

@@ -3,7 +3,7 @@
 //! A write through a follower takes these steps:
 //!
 //! 1. The follower's [`Submitter`] looks up the leader, and repeats the following steps until the
-//!    write has an outcome.
+//!    write has an outcome, is overdue, or cannot safely be repeated.
 //! 2. The [`Forwarder`] makes one attempt. It gives the request an ID and sends it to the leader.
 //! 3. The leader's request handler passes the batch to [`LeaderWrites`], which hands it to the
 //!    writer that [`WriterTask`] runs for the current term.

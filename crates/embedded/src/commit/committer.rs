@@ -109,15 +109,15 @@ impl Committer {
     /// Queues a batch and waits for its outcome. A bulk write keeps its permit during the commit.
     pub(crate) async fn submit(
         &self,
-        proposal: PreparedWrite,
+        prepared: PreparedWrite,
         permit: Option<Box<BulkPermit>>,
     ) -> Result<Outcome, StoreError> {
         let (reply, response) = oneshot::channel();
-        let weight = proposal.weight();
+        let weight = prepared.weight();
         let queue_wait = permit.as_ref().map_or(self.queue_wait, |permit| permit.queue_wait);
-        let hold = proposal.batch.take_hold();
+        let hold = prepared.batch.take_hold();
 
-        let job = CommitterJob::Write(QueuedWrite { proposal, weight, permit, reply });
+        let job = CommitterJob::Write(QueuedWrite { prepared, weight, permit, reply });
         self.enqueue_and_wait(job, hold, response, queue_wait).await?.outcome
     }
 
@@ -372,15 +372,15 @@ impl<E: Engine> CommitWorker<E> {
     fn commit(&self, mut group: Vec<QueuedWrite>) -> Result<(), FatalError> {
         let permits = Vec::from_iter(group.iter_mut().filter_map(|pending| pending.permit.take()));
         self.record_group_size(&group);
-        let (proposals, replies) =
-            group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
-        let waiters = GroupWaiters { proposals, replies };
+        let (writes, replies) =
+            group.into_iter().map(|pending| (pending.prepared, pending.reply)).unzip();
+        let waiters = GroupWaiters { writes, replies };
 
         // Only a hold needs the duration of the commit, so other groups do not read the clock.
-        let needs_hold = waiters.proposals.iter().any(|proposal| proposal.batch.has_successor());
+        let needs_hold = waiters.writes.iter().any(|prepared| prepared.batch.has_successor());
         let started = if needs_hold { Some(Instant::now()) } else { None };
 
-        let outcomes = match self.apply(&waiters.proposals, permits) {
+        let outcomes = match self.apply(&waiters.writes, permits) {
             Ok(outcomes) => outcomes,
             Err(error) => {
                 waiters.reject(&error.clone().into());
@@ -389,7 +389,7 @@ impl<E: Engine> CommitWorker<E> {
         };
 
         if let Some(started) = started {
-            self.hold_for_successors(&waiters.proposals, started);
+            self.hold_for_successors(&waiters.writes, started);
         }
         waiters
             .send_outcomes(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
@@ -399,7 +399,7 @@ impl<E: Engine> CommitWorker<E> {
     fn record_group_size(&self, group: &[QueuedWrite]) {
         self.metrics.record_group(group.len());
 
-        let items = group.iter().map(|pending| pending.proposal.batch.items().len()).sum();
+        let items = group.iter().map(|pending| pending.prepared.batch.items().len()).sum();
         self.written.fetch_add(items, Ordering::Relaxed);
     }
 
@@ -408,11 +408,11 @@ impl<E: Engine> CommitWorker<E> {
     #[expect(clippy::vec_box, reason = "each permit is already boxed")]
     fn apply(
         &self,
-        proposals: &[PreparedWrite],
+        writes: &[PreparedWrite],
         permits: Vec<Box<BulkPermit>>,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let proposed_stamp = self.time.begin_group();
-        let applied = self.engine.apply(proposals, proposed_stamp);
+        let applied = self.engine.apply(writes, proposed_stamp);
         for permit in permits {
             permit.finish();
         }
@@ -427,11 +427,11 @@ impl<E: Engine> CommitWorker<E> {
 
     /// Delays the next group until the successors of these batches are queued. The time limit
     /// depends on the duration of the commit that began at `started`.
-    fn hold_for_successors(&self, proposals: &[PreparedWrite], started: Instant) {
+    fn hold_for_successors(&self, writes: &[PreparedWrite], started: Instant) {
         let until = Instant::now() + hold_time(started.elapsed());
         let hold = self.queue.hold(until);
-        for proposal in proposals {
-            proposal.batch.set_hold(&hold);
+        for prepared in writes {
+            prepared.batch.set_hold(&hold);
         }
     }
 
@@ -474,12 +474,12 @@ pub(super) struct OutcomeDelivery {
     /// Must be dropped first, so that the other waiters are not delayed while a large batch is
     /// freed.
     _others: PendingDeliveries,
-    _proposal: PreparedWrite,
+    _prepared: PreparedWrite,
 }
 
 impl OutcomeDelivery {
-    pub(super) fn new(proposal: PreparedWrite, outcome: WriteResult) -> Self {
-        Self { outcome, _others: PendingDeliveries::default(), _proposal: proposal }
+    pub(super) fn new(prepared: PreparedWrite, outcome: WriteResult) -> Self {
+        Self { outcome, _others: PendingDeliveries::default(), _prepared: prepared }
     }
 }
 
@@ -490,14 +490,14 @@ struct PendingDeliveries(Vec<PendingDelivery>);
 struct PendingDelivery {
     waiter: oneshot::Sender<OutcomeDelivery>,
     outcome: WriteResult,
-    proposal: PreparedWrite,
+    prepared: PreparedWrite,
 }
 
 impl Drop for PendingDeliveries {
     fn drop(&mut self) {
-        for PendingDelivery { waiter, outcome, proposal } in self.0.drain(..) {
+        for PendingDelivery { waiter, outcome, prepared } in self.0.drain(..) {
             // Sending fails only if the caller is no longer waiting.
-            let _ = waiter.send(OutcomeDelivery::new(proposal, outcome));
+            let _ = waiter.send(OutcomeDelivery::new(prepared, outcome));
         }
     }
 }
@@ -505,24 +505,24 @@ impl Drop for PendingDeliveries {
 impl PendingDeliveries {
     /// Wakes one waiter, and leaves the other deliveries to it.
     fn deliver(mut self) {
-        if let Some(PendingDelivery { waiter, outcome, proposal }) = self.0.pop() {
-            let _ = waiter.send(OutcomeDelivery { outcome, _proposal: proposal, _others: self });
+        if let Some(PendingDelivery { waiter, outcome, prepared }) = self.0.pop() {
+            let _ = waiter.send(OutcomeDelivery { outcome, _prepared: prepared, _others: self });
         }
     }
 }
 
 /// The batches of a group and the reply channel of each batch.
 struct GroupWaiters {
-    proposals: Vec<PreparedWrite>,
+    writes: Vec<PreparedWrite>,
     replies: Vec<oneshot::Sender<OutcomeDelivery>>,
 }
 
 impl GroupWaiters {
     /// Sends each waiter its outcome.
     fn send_outcomes(self, outcomes: impl Iterator<Item = WriteResult>) {
-        let all = self.replies.into_iter().zip(outcomes).zip(self.proposals);
+        let all = self.replies.into_iter().zip(outcomes).zip(self.writes);
         let pending =
-            all.map(|((waiter, outcome), proposal)| PendingDelivery { waiter, outcome, proposal });
+            all.map(|((waiter, outcome), prepared)| PendingDelivery { waiter, outcome, prepared });
         PendingDeliveries(pending.collect()).deliver();
     }
 

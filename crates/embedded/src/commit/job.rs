@@ -19,7 +19,7 @@ pub(super) enum CommitterJob {
 pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
 
 pub(super) struct QueuedWrite {
-    pub(super) proposal: PreparedWrite,
+    pub(super) prepared: PreparedWrite,
     /// The approximate size of the batch in bytes, which counts toward `GROUP_BYTES_MAX`.
     pub(super) weight: usize,
     /// The permit of a bulk write, or `None` for a small write.
@@ -45,8 +45,8 @@ impl CommitterJob {
     pub(super) fn reject(self, error: StoreError) {
         // Sending fails only if the caller is no longer waiting.
         match self {
-            Self::Write(QueuedWrite { proposal, reply, .. }) => {
-                drop(reply.send(OutcomeDelivery::new(proposal, Err(error))));
+            Self::Write(QueuedWrite { prepared, reply, .. }) => {
+                drop(reply.send(OutcomeDelivery::new(prepared, Err(error))));
             }
             Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),
             Self::Task(_) => {}

@@ -9,7 +9,8 @@
 //!
 //! 1. The request calls `prefetch`, which reads the stored headers of the batch's keys.
 //! 2. The batch and those headers are queued as a `PreparedWrite`.
-//! 3. The [committer](crate::commit::committer) passes several proposals to `apply` as one group.
+//! 3. The [committer](crate::commit::committer) passes several prepared writes to `apply` as one
+//!    group.
 //!
 //! A *stamp* is the timestamp of a write, and a [`Position`] combines it with the revision. A
 //! `proposed_stamp` is the caller's current time. The engine assigns a later stamp if that is

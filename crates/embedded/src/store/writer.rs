@@ -67,12 +67,12 @@ impl<E: Engine> EngineWriter<E> {
 
         // Give up as soon as the committer closes. A cluster node that becomes the leader again
         // cannot start its next writer while a write is still waiting in this writer.
-        let (proposal, permit) = tokio::select! {
+        let (prepared, permit) = tokio::select! {
             biased;
-            prepared = self.prepare(batch, class, reads) => prepared?,
+            result = self.prepare(batch, class, reads) => result?,
             error = self.committer.closed() => return Err(error),
         };
-        self.committer.submit(proposal, permit).await
+        self.committer.submit(prepared, permit).await
     }
 
     /// Does the slow steps that must not run on the committer: waits for a permit if the write is
@@ -95,15 +95,15 @@ impl<E: Engine> EngineWriter<E> {
             Some(permit) => Box::pin(permit.await_prefetch(reads.prefetch(&batch))).await?,
             None => reads.prefetch(&batch).await?,
         };
-        let proposal = PreparedWrite { batch, headers: Some(headers), class };
+        let prepared = PreparedWrite { batch, headers: Some(headers), class };
         if has_patches {
-            permit = self.bulk_gate.enter(&proposal.batch, proposal.weight()).await?;
+            permit = self.bulk_gate.enter(&prepared.batch, prepared.weight()).await?;
         }
 
         if let Some(permit) = &permit {
             Box::pin(permit.throttle(|bytes| self.engine.write_pressure(bytes))).await;
         }
-        Ok((proposal, permit))
+        Ok((prepared, permit))
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -133,7 +133,8 @@ impl CommandContext<'_> {
 
         let may_add = may_add_data(spec, arguments);
         if spec.has(CommandFlag::Hash) {
-            // The view may not see the write until the hash leaves the cache.
+            // A hash handler is atomic without a savepoint. The view may not see its write until
+            // the hash leaves the cache.
             if spec.writes() {
                 self.count_write(spec, may_add);
             }

@@ -6,7 +6,8 @@ use tokio_util::sync::CancellationToken;
 use crate::Service;
 
 impl Service {
-    /// Runs the garbage collectors and handles other nodes' requests until `shutdown` is canceled.
+    /// Runs the garbage collectors, deletes expired hash fields, and handles other nodes' requests
+    /// until `shutdown` is canceled.
     pub async fn run_collection_tasks(self, shutdown: CancellationToken) {
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, |request| {
             self.clone().respond_to_append(request)

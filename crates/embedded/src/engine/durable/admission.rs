@@ -44,7 +44,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let estimated_free_bytes = self.disk.space().free_bytes().min(replica_free_bytes);
 
         let is_unguarded =
-            floor_bytes == 0 && group.iter().all(|proposal| proposal.class == SpaceClass::Ordinary);
+            floor_bytes == 0 && group.iter().all(|prepared| prepared.class == SpaceClass::Ordinary);
         let has_plenty =
             estimated_free_bytes.saturating_sub(threshold_bytes) > EXACT_SPACE_CHECK_BYTES;
         if is_unguarded || has_plenty {
@@ -86,8 +86,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 /// Returns the free space with which the whole group certainly fits, by treating the group as one
 /// write of the class that must leave the most space.
 fn space_for_group(group: &[PreparedWrite], threshold_bytes: u64) -> u64 {
-    let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
-    let levels = group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes));
+    let bytes: u64 = group.iter().map(|prepared| prepared.weight() as u64).sum();
+    let levels = group.iter().map(|prepared| prepared.class.min_free_bytes(threshold_bytes));
     let highest_level = levels.max().unwrap_or(0);
     needed_bytes(highest_level, bytes).max(RESERVE_FREE_BYTES_MIN)
 }
@@ -104,10 +104,10 @@ pub(super) struct SpaceBudget {
 
 impl SpaceBudget {
     /// Takes the space for a batch from the budget.
-    pub(super) fn admit(&mut self, proposal: &PreparedWrite) -> Result<(), EngineError> {
-        let bytes = proposal.weight() as u64;
-        if !proposal.batch.only_deletes() {
-            let level = proposal.class.min_free_bytes(self.threshold_bytes);
+    pub(super) fn admit(&mut self, prepared: &PreparedWrite) -> Result<(), EngineError> {
+        let bytes = prepared.weight() as u64;
+        if !prepared.batch.only_deletes() {
+            let level = prepared.class.min_free_bytes(self.threshold_bytes);
             self.check(self.free_bytes, level, bytes).map_err(EngineError::LowSpace)?;
 
             // Each replica has its own threshold, which the cluster checks before this point. That

@@ -69,10 +69,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // This is `None` if disk space need not be checked, for example because there is plenty.
         let mut space = self.space_budget(group);
         let GroupEvaluation { outcomes, mut record, decided_at } =
-            evaluate_group(self, group, proposed_stamp, |proposal| {
-                self.log.check_receipts(&proposal.batch)?;
+            evaluate_group(self, group, proposed_stamp, |prepared| {
+                self.log.check_receipts(&prepared.batch)?;
                 match &mut space {
-                    Some(space) => space.admit(proposal),
+                    Some(space) => space.admit(prepared),
                     None => Ok(()),
                 }
             });
@@ -211,17 +211,17 @@ struct GroupEvaluation {
 /// Evaluates the batches that `admit` accepts. Each other batch fails with its error.
 fn evaluate_group<S: AppliedState>(
     state: &S,
-    proposals: &[PreparedWrite],
+    writes: &[PreparedWrite],
     proposed_stamp: Timestamp,
     mut admit: impl FnMut(&PreparedWrite) -> Result<(), EngineError>,
 ) -> GroupEvaluation {
-    let item_count = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
+    let item_count = writes.iter().map(|prepared| prepared.batch.items().len()).sum();
     let changes = GroupChanges::new(state, item_count);
     let mut group = GroupBuilder { state, decided_at: changes.record.position.stamp, changes };
 
-    let outcomes: GroupOutcomes = proposals
+    let outcomes: GroupOutcomes = writes
         .iter()
-        .map(|proposal| admit(proposal).and_then(|()| group.add(proposal, proposed_stamp)))
+        .map(|prepared| admit(prepared).and_then(|()| group.add(prepared, proposed_stamp)))
         .collect();
     GroupEvaluation { outcomes, record: group.changes.record, decided_at: group.decided_at }
 }
@@ -238,11 +238,11 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// none of its changes are added.
     fn add(
         &mut self,
-        proposal: &'a PreparedWrite,
+        prepared: &'a PreparedWrite,
         proposed_stamp: Timestamp,
     ) -> Result<Outcome, EngineError> {
-        let current_headers = self.current_headers(proposal)?;
-        let idempotency_key = proposal.batch.idempotency().map(|(key, _)| key);
+        let current_headers = self.current_headers(prepared)?;
+        let idempotency_key = prepared.batch.idempotency().map(|(key, _)| key);
         let current_record = match idempotency_key {
             Some(key) => self.idempotency_record(key)?,
             None => None,
@@ -251,9 +251,9 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         let position = self.changes.next_position(proposed_stamp);
         self.decided_at = position.stamp;
         let Evaluation { outcome, changes, record: new_record } = evaluate(
-            &proposal.batch,
+            &prepared.batch,
             &current_headers,
-            |key| self.value(proposal, key),
+            |key| self.value(prepared, key),
             current_record.as_ref(),
             position.revision,
             position.stamp,
@@ -261,7 +261,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
 
         let has_succeeded = matches!(outcome, Outcome::Unchanged | Outcome::Applied(_));
         if has_succeeded {
-            self.changes.remove_expired_deleted_keys(proposal, &current_headers, position.stamp);
+            self.changes.remove_expired_deleted_keys(prepared, &current_headers, position.stamp);
         }
         if changes.is_empty() && new_record.is_none() {
             return Ok(outcome);
@@ -280,12 +280,12 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// Returns the current header of each item's key, including the group's changes so far.
     fn current_headers(
         &self,
-        proposal: &'a PreparedWrite,
+        prepared: &'a PreparedWrite,
     ) -> Result<Vec<Option<Header>>, EngineError> {
         let recent = self.state.recent_changes();
-        let items = proposal.batch.items().iter().enumerate();
+        let items = prepared.batch.items().iter().enumerate();
         items
-            .map(|(index, item)| self.current_header(proposal, index, &item.key, &recent))
+            .map(|(index, item)| self.current_header(prepared, index, &item.key, &recent))
             .collect()
     }
 
@@ -293,7 +293,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     #[inline]
     fn current_header(
         &self,
-        proposal: &PreparedWrite,
+        prepared: &PreparedWrite,
         index: usize,
         key: &Key,
         recent: &RecentChanges,
@@ -304,7 +304,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             None => {}
         }
 
-        if let Some(prefetched) = self.prefetched(proposal, key, recent)
+        if let Some(prefetched) = self.prefetched(prepared, key, recent)
             && let Some(header) = prefetched.headers.get(index)
         {
             return Ok(*header);
@@ -315,12 +315,12 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     }
 
     /// Returns the current value of a key, including the group's changes so far.
-    fn value(&self, proposal: &PreparedWrite, key: &Key) -> Result<Value, EngineError> {
+    fn value(&self, prepared: &PreparedWrite, key: &Key) -> Result<Value, EngineError> {
         if let Some(NewState::Put(_, value)) = self.changes.new_state(key) {
             return Ok(value.clone());
         }
 
-        let prefetched = self.prefetched(proposal, key, &self.state.recent_changes());
+        let prefetched = self.prefetched(prepared, key, &self.state.recent_changes());
         match prefetched.and_then(|prefetched| prefetched.values.get(key)) {
             Some(value) => Ok(value.clone()),
             None => self.state.value(key),
@@ -342,11 +342,11 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     /// key.
     fn prefetched<'b>(
         &self,
-        proposal: &'b PreparedWrite,
+        prepared: &'b PreparedWrite,
         key: &Key,
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
-        let prefetched = proposal.headers.as_ref()?;
+        let prefetched = prepared.headers.as_ref()?;
 
         // Prefetched data is invalid if the store's contents have since been replaced.
         let is_valid = prefetched.generation == self.state.generation()
@@ -401,11 +401,11 @@ impl<'a> GroupChanges<'a> {
     /// missing and changes nothing, so the entries would reappear if the clock moved back.
     fn remove_expired_deleted_keys(
         &mut self,
-        proposal: &'a PreparedWrite,
+        prepared: &'a PreparedWrite,
         headers: &[Option<Header>],
         now: Timestamp,
     ) {
-        for (item, header) in proposal.batch.items().iter().zip(headers) {
+        for (item, header) in prepared.batch.items().iter().zip(headers) {
             if matches!(item.mutation, Mutation::Delete)
                 && let Some(expires_at) = header.and_then(|header| header.expires_at)
                 && expires_at <= now
@@ -469,5 +469,5 @@ fn stored_bytes(key: &IdempotencyKey, record: &IdempotencyRecord) -> u64 {
 }
 
 fn has_removal(group: &[PreparedWrite]) -> bool {
-    group.iter().any(|proposal| proposal.class == SpaceClass::Removal)
+    group.iter().any(|prepared| prepared.class == SpaceClass::Removal)
 }

@@ -53,7 +53,7 @@ impl Engine for MemoryEngine {
         let mut contents = self.contents.write();
         Ok(group
             .iter()
-            .map(|proposal| Ok(contents.apply(&proposal.batch, proposed_stamp)))
+            .map(|prepared| Ok(contents.apply(&prepared.batch, proposed_stamp)))
             .collect())
     }
 

@@ -16,9 +16,9 @@ fn put(key: &str, idempotency: Option<&str>) -> PreparedWrite {
     )
 }
 
-fn apply(engine: &MemoryEngine, proposal: PreparedWrite, at: i64) -> Outcome {
+fn apply(engine: &MemoryEngine, prepared: PreparedWrite, at: i64) -> Outcome {
     let at = Timestamp::from_micros(at);
-    engine.apply(&[proposal], at).unwrap().remove(0).unwrap()
+    engine.apply(&[prepared], at).unwrap().remove(0).unwrap()
 }
 
 fn is_replay(outcome: &Outcome) -> bool {

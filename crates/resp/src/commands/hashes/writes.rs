@@ -6,7 +6,8 @@
 //! - [`edit_with_ttls`] first converts a document to a collection if a field will get a TTL.
 //!
 //! A document comes from the cache in `context.state.hashes`, and may hold unwritten changes of
-//! earlier commands. The handlers in `field_ttls/` use the same functions.
+//! earlier commands. If it is too small for that cache, each command parses and writes it. The
+//! handlers in `field_ttls/` use the same functions.
 
 use std::borrow::Cow;
 

@@ -11,8 +11,9 @@
 //! | `LeaderAfterConflict` | On the leader, which now accepts large reads and `PUBLISH` | It declines, because the transaction uses the state of its client's node. |
 //! | `Local` | On this node, with all retries | Never. |
 //!
-//! A transaction starts at the row that its [`Affinity`] names, and only moves down. A node that is
-//! not a follower goes straight to the last row. All rows share one deadline.
+//! A transaction's [`Affinity`] chooses the first, the second or the last row as its start, and it
+//! only moves down. A node that is not a follower goes straight to the last row. All rows share one
+//! deadline.
 
 use std::sync::atomic::Ordering;
 

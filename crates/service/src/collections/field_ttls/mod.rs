@@ -19,7 +19,8 @@
 //! 4. The background task in [`reclamation`](super::reclamation) lists the due reminders
 //!    (`reclamation/round.rs`).
 //! 5. One transaction for each reminder deletes the hash's expired fields and the reminder, and
-//!    writes the reminder for the next deadline (`reclamation/transaction.rs`).
+//!    writes the reminder for the next deadline (`reclamation/transaction.rs`). If too many fields
+//!    have expired for one transaction, the hash keeps its reminder for a further one.
 //!
 //! In all steps, only [`HashReminder`](reminders::HashReminder) changes what the head records about
 //! reminders, and only [`RankedElements`](super::ranked_elements::RankedElements) changes the

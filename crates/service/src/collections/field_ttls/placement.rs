@@ -68,7 +68,7 @@ impl<'a> FieldPlacement<'a> {
     }
 
     /// Returns the rank and the sort key for a field that is about to be inserted. Records its
-    /// insertion counter or its deadline in the head.
+    /// insertion counter in the head, or requires a reminder for its deadline.
     fn claim_rank(
         &mut self,
         view: &mut TransactionView,
@@ -89,8 +89,7 @@ impl<'a> FieldPlacement<'a> {
             return Ok((rank, counter));
         };
 
-        // The head records when the next field expires, and this deadline may be earlier.
-        self.reminder.admit(deadline);
+        self.reminder.require_by(deadline);
         record_new_deadline(deadline);
 
         let Some(&head) = self.fields.paged_head() else {

@@ -60,8 +60,8 @@ impl HashReminder {
         }
     }
 
-    /// Records that a field gets this deadline.
-    pub(super) fn admit(&mut self, deadline: FieldDeadline) {
+    /// Makes the next save write a new reminder, unless the existing one is due by this deadline.
+    pub(super) fn require_by(&mut self, deadline: FieldDeadline) {
         let is_covered =
             matches!(self.state, ReminderState::Written(written) if written <= deadline);
         if !is_covered {

@@ -234,7 +234,7 @@ impl ReclaimTask {
     }
 
     /// Returns whether the key could return if the clock moves back, because it has an expiry. That
-    /// only matters during a probation, so the key is not read at other times.
+    /// only matters during a probation, so the result is `true` without a read at other times.
     async fn may_be_hidden(&self, key: &Key) -> Result<bool, ServiceError> {
         let store = &self.service.store;
         if store.skipped_time().is_none() {

@@ -360,8 +360,8 @@ impl TransactionGroup {
         Arc::new(batch.with_receipts(receipts).with_request_count(self.transactions.len()))
     }
 
-    /// Tells the transactions of their commit, and keeps the pages of collections for the next
-    /// group.
+    /// Writes the audit log, reports the commit's revision, and keeps the pages of collections for
+    /// the next group. The replies follow when the attempt ends.
     fn record_commit(&mut self, batch: &Arc<WriteBatch>, applied: &Applied, pages: CheckedPages) {
         for audit in self.transactions.iter().flat_map(|transaction| &transaction.usage().audits) {
             audit.log_commit(batch, applied);

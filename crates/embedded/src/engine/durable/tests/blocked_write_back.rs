@@ -78,10 +78,10 @@ pub(super) fn put(value: Value, request: Option<&str>) -> PreparedWrite {
 
 /// Applies batches one by one while write-back is blocked, and returns which of them were
 /// idempotent replays. Panics if the committer blocks too.
-fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<PreparedWrite>) -> Vec<bool> {
+fn apply_with_blocked_write_back(engine: &RocksEngine, writes: Vec<PreparedWrite>) -> Vec<bool> {
     let (database, (reply, receiver)) = (engine.database.load_full(), channel());
-    let apply = |proposal| match engine
-        .apply(&[proposal], START)
+    let apply = |prepared| match engine
+        .apply(&[prepared], START)
         .expect("the write should be logged")
         .as_slice()
     {
@@ -90,7 +90,7 @@ fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<PreparedWr
     };
     let replayed = std::thread::scope(|scope| {
         let _write_back_guard = database.dirty.block_write_back();
-        scope.spawn(move || reply.send(proposals.into_iter().map(apply).collect()));
+        scope.spawn(move || reply.send(writes.into_iter().map(apply).collect()));
         receiver.recv_timeout(Duration::from_secs(30))
     });
     replayed.expect("the committer should not block")
@@ -141,12 +141,8 @@ fn idempotency_lookup_does_not_wait_for_write_back() {
     let engine = open(dir.path());
     engine.apply(&[put("1".into(), Some("written"))], START).expect("the write should be logged");
     engine.flush().expect("the flush should succeed");
-    let proposals =
-        ["new", "written", "new", "another"].map(|request| put("1".into(), Some(request)));
-    assert_eq!(
-        apply_with_blocked_write_back(&engine, proposals.into()),
-        [false, true, true, false]
-    );
+    let writes = ["new", "written", "new", "another"].map(|request| put("1".into(), Some(request)));
+    assert_eq!(apply_with_blocked_write_back(&engine, writes.into()), [false, true, true, false]);
 }
 
 #[test]

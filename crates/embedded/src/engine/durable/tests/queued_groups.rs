@@ -89,7 +89,7 @@ fn compare(engine: &RocksEngine, model: &MemoryEngine, claim: HeaderClaim) -> Re
         if claim == HeaderClaim::AsOfApply {
             group
                 .iter_mut()
-                .filter_map(|proposal| proposal.headers.as_mut())
+                .filter_map(|prepared| prepared.headers.as_mut())
                 .for_each(|headers| headers.as_of = last);
         }
         let expected = model.apply(&group, now).expect("the model should accept the write");
