@@ -161,10 +161,11 @@ fn responses_of(list: Attempt, count: usize) -> Result<Vec<BufferedResponse>, Cl
 }
 
 fn load_after(attempts: &[Attempt]) -> ServerLoad {
-    let is_normal = |attempt: &Attempt| {
-        attempt.as_ref().is_ok_and(|response| !matches!(response.status, 429 | 500..))
-    };
-    if attempts.iter().all(is_normal) { ServerLoad::Normal } else { ServerLoad::Excessive }
+    if attempts.iter().all(shows_normal_load) { ServerLoad::Normal } else { ServerLoad::Excessive }
+}
+
+fn shows_normal_load(attempt: &Attempt) -> bool {
+    attempt.as_ref().is_ok_and(|response| !matches!(response.status, 429 | 500..))
 }
 
 /// No method of the queue leaves it half changed, so a poisoned lock is harmless.

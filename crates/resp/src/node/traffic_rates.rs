@@ -46,17 +46,18 @@ impl TrafficRates {
             return rates;
         }
 
-        let rate = |total: fn(Traffic) -> u64| {
-            let amount = total(totals).saturating_sub(total(last.totals));
-            (amount as f64 / elapsed.as_secs_f64()).round() as u64
-        };
         let rates = Traffic {
-            commands: rate(|traffic| traffic.commands),
-            received_bytes: rate(|traffic| traffic.received_bytes),
-            sent_bytes: rate(|traffic| traffic.sent_bytes),
+            commands: rate(last.totals.commands, totals.commands, elapsed),
+            received_bytes: rate(last.totals.received_bytes, totals.received_bytes, elapsed),
+            sent_bytes: rate(last.totals.sent_bytes, totals.sent_bytes, elapsed),
         };
 
         *last = Sample { taken_at: Instant::now(), totals, rates: Some(rates) };
         rates
     }
+}
+
+/// Returns the growth of a total per second.
+fn rate(before: u64, after: u64, elapsed: Duration) -> u64 {
+    (after.saturating_sub(before) as f64 / elapsed.as_secs_f64()).round() as u64
 }

@@ -60,12 +60,20 @@ impl<'a> ExpiryLookup<'a> {
         let expired = self.ranks_until(view, confirmed.none_passed_after())?;
         let Some(skipped) = confirmed.skipped() else { return Ok([expired, 0..0]) };
 
-        let mut rank_after = |time| -> Result<u64, ViewError> {
-            let rank = self.fields.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
-            Ok(rank.clamp(expired.start, expired.end))
-        };
-        let retained = rank_after(skipped.after)?..rank_after(skipped.until)?;
-        Ok([expired.start..retained.start, retained.end..expired.end])
+        let retained_start = self.rank_after(view, skipped.after, &expired)?;
+        let retained_end = self.rank_after(view, skipped.until, &expired)?;
+        Ok([expired.start..retained_start, retained_end..expired.end])
+    }
+
+    /// Returns the rank of the first field that expires after `time`, clamped to `ranks`.
+    fn rank_after(
+        &self,
+        view: &mut TransactionView,
+        time: Timestamp,
+        ranks: &Range<u64>,
+    ) -> Result<u64, ViewError> {
+        let rank = self.fields.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+        Ok(rank.clamp(ranks.start, ranks.end))
     }
 
     /// Returns whether this hash counts as missing, because all of its fields have expired.

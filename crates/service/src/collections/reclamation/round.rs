@@ -73,20 +73,23 @@ impl Service {
     }
 }
 
-/// Returns the times of the reminders that are due, in milliseconds. A search overlaps the previous
-/// one, because a reminder is committed a little later than it is written.
+/// Returns the times of the reminders that are due, in milliseconds.
 fn due_times(since: Option<ConfirmedTime>, now: ConfirmedTime) -> Vec<RangeInclusive<u64>> {
-    let start_ms = |end_of: fn(ConfirmedTime) -> Timestamp| {
-        since.map_or(0, |since| millis(end_of(since)).saturating_sub(RECLAIM_OVERLAP_MS))
-    };
+    let start_ms = search_start_ms(since.map(ConfirmedTime::all_passed_until));
+    let mut times = vec![start_ms..=millis(now.all_passed_until())];
 
-    let mut times =
-        vec![start_ms(ConfirmedTime::all_passed_until)..=millis(now.all_passed_until())];
     if let Some(skipped) = now.skipped() {
-        let start_ms = start_ms(ConfirmedTime::none_passed_after).max(millis(skipped.until) + 1);
+        let previous_end = since.map(ConfirmedTime::none_passed_after);
+        let start_ms = search_start_ms(previous_end).max(millis(skipped.until) + 1);
         times.push(start_ms..=millis(now.none_passed_after()));
     }
     times
+}
+
+/// A search overlaps the previous one, because a reminder is committed a little later than it is
+/// written.
+fn search_start_ms(previous_end: Option<Timestamp>) -> u64 {
+    previous_end.map_or(0, |end| millis(end).saturating_sub(RECLAIM_OVERLAP_MS))
 }
 
 fn millis(time: Timestamp) -> u64 {

@@ -192,7 +192,6 @@ fn scripts_lines(node: &RespNode) -> String {
 
 fn persistence_section(node: &RespNode, now: Timestamp) -> String {
     let status = node.service.persistence_status();
-    let ok_if = |is_ok| if is_ok { "ok" } else { "err" };
 
     // Every acknowledged write has been saved.
     format!(
@@ -205,6 +204,10 @@ fn persistence_section(node: &RespNode, now: Timestamp) -> String {
         ok_if(status.accepts_writes),
         status.disk_used_bytes.unwrap_or(0),
     )
+}
+
+const fn ok_if(is_ok: bool) -> &'static str {
+    if is_ok { "ok" } else { "err" }
 }
 
 fn replication_section(node: &RespNode) -> String {
