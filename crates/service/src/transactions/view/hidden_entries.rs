@@ -42,18 +42,15 @@ impl TransactionView {
         self.change(&key, message_write(payload))
     }
 
-    /// Writes an ordinary key, and makes sure that the write publishes no message.
-    pub(super) fn store_key(
-        &mut self,
-        key: &Key,
-        content: TransactionValue,
-    ) -> Result<(), ViewError> {
+    /// Makes sure that the following write of an ordinary key publishes no message.
+    #[inline]
+    pub(super) fn suppress_message(&mut self, key: &Key) -> Result<(), ViewError> {
         if let Some(marker) = messages::silence_marker_for(key)
             && self.has_change_feed()
         {
             self.change(&marker, message_write(Bytes::new()))?;
         }
-        self.change(key, PendingWrite::Put(content))
+        Ok(())
     }
 
     fn has_change_feed(&self) -> bool {

@@ -74,6 +74,12 @@ impl TransactionView {
         self.store_key(key, TransactionValue { bytes, ..content })
     }
 
+    /// Stages a value whose permission and size need no further check.
+    fn store_key(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
+        self.suppress_message(key)?;
+        self.change(key, PendingWrite::Put(content))
+    }
+
     /// Stores a JSON document that is valid if the key's current value is, or if the key is missing.
     /// The commit then does not have to parse it again.
     pub fn put_edited_json(
