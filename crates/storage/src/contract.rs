@@ -119,6 +119,10 @@
 //! - C35. If a store provides a snapshot, all reads of it see the same writes. Those include every
 //!   write that an earlier read on the same node has seen. A snapshot does not delay writes.
 //!
+//! **Key locks**
+//! - C38. A key lock changes the outcome of no read or write. It delays neither reads nor the writes
+//!   of its own node, and it delays other writes only for a limited time, even if its node hangs.
+//!
 //! **Engines**
 //! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error
 //!   fails one batch, and a write error fails all of them.

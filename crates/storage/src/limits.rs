@@ -46,3 +46,6 @@ pub(crate) const NAMES_SHOWN_MAX: usize = 3;
 pub(crate) const REMOVAL_ATTEMPTS_MAX: usize = 100;
 /// How long the cleanup after a signal waits for a step that creates directories.
 pub(crate) const CREATION_WAIT_MAX: Duration = Duration::from_millis(500);
+/// The maximum number of keys in one [`StoreKeyLock`](crate::StoreKeyLock). PostgreSQL has room for
+/// 64 locks per connection.
+pub const STORE_LOCK_KEYS_MAX: usize = 16;

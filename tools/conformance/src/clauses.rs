@@ -44,6 +44,7 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C35", "a snapshot does not see later writes"),
     ("C36", "the latest revision separates earlier writes from later ones"),
     ("C37", "a multi-key read omits only the large values that are not needed"),
+    ("C38", "a key lock changes no outcome and does not stop its own node"),
     ("E1", "a group is one atomic write"),
     ("E2", "metadata is written atomically with the timestamp"),
     ("E3", "a checkpoint is complete"),

@@ -5,7 +5,9 @@ use kvstore_types::{FailedCondition, Item, Kind, Outcome, Revision};
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, delete, failed_conditions, if_absent, if_present, if_revision, put},
+    test_store::{
+        TestStore, delete, failed_conditions, if_absent, if_present, if_revision, key_of, put,
+    },
 };
 
 cases! {
@@ -13,6 +15,7 @@ cases! {
     every_failed_item_is_reported: ["C11"],
     condition_sees_concurrent_writes_with_a_frozen_clock: ["C2", "C10"],
     revision_detects_a_recreated_key_but_version_does_not: ["C10", "C13"],
+    key_lock_changes_no_outcome: ["C38"],
 }
 
 #[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
@@ -190,5 +193,19 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
     super::test_store::applied(
         harness.write(vec![if_revision(second.revision, delete("lock"))]).await?,
     )?;
+    Ok(())
+}
+
+async fn key_lock_changes_no_outcome(harness: TestStore) -> Result<(), CaseError> {
+    let old = harness.put("busy", "1").await?.revision;
+    let lock = harness.store.lock_keys(&[key_of("busy")?, key_of("missing")?]).await;
+
+    harness.put("busy", "2").await?;
+    let outcome = harness.write(vec![if_revision(old, put("busy", "3"))]).await?;
+    ensure_eq!(failed_conditions(outcome)?.len(), 1, "the failed conditions under a lock");
+    ensure_eq!(harness.get("missing").await?, None, "a locked key that was missing");
+
+    drop(lock);
+    harness.put("busy", "4").await?;
     Ok(())
 }

@@ -80,6 +80,12 @@ impl PgBouncer {
         Ok(Self { _server: server, port })
     }
 
+    /// Returns the port on 127.0.0.1.
+    #[must_use]
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Returns the URL that reaches a database through PgBouncer.
     #[must_use]
     pub fn url(&self, database: &str) -> String {

@@ -64,6 +64,15 @@ pub struct PostgresOptions {
     pub certificate: Option<ServerCertificate>,
 }
 
+impl PostgresOptions {
+    /// Returns the default options with these `postgresql.conf` settings.
+    #[must_use]
+    pub fn with_settings(settings: &[(&str, &str)]) -> Self {
+        let settings = settings.iter().map(|(name, value)| ((*name).into(), (*value).into()));
+        Self { settings: settings.collect(), ..Self::default() }
+    }
+}
+
 /// A running cluster whose superuser is `postgres`. Over TCP, the role `guarded` requires a
 /// password, and all other roles are trusted.
 #[derive(Debug)]

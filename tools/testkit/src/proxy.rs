@@ -59,6 +59,8 @@ pub enum TrafficFlow {
 struct ProxyState {
     /// The port of the upstream server.
     server: u16,
+    /// A server that gets every second connection instead.
+    other_server: Option<u16>,
     to_server: TrafficFlow,
     to_client: TrafficFlow,
     refusing: bool,
@@ -143,6 +145,11 @@ impl Proxy {
         self.state.send_modify(|state| {
             state.held.insert(address);
         });
+    }
+
+    /// Sends every second connection to another port on 127.0.0.1, like a load balancer.
+    pub fn alternate_with(&self, server: u16) {
+        self.state.send_modify(|state| state.other_server = Some(server));
     }
 
     /// Simulates a failover by closing all connections and forwarding new ones to another port on
@@ -267,7 +274,7 @@ async fn accept(
     let listener = TcpListener::from_std(listener)?;
     loop {
         let (client, _) = listener.accept().await?;
-        accepted.fetch_add(1, Ordering::SeqCst);
+        let number = accepted.fetch_add(1, Ordering::SeqCst);
         if states.borrow().refusing {
             continue;
         }
@@ -275,14 +282,21 @@ async fn accept(
         tokio::spawn(async move {
             open.fetch_add(1, Ordering::SeqCst);
             // Ignore the result, because both sockets are closed in any case.
-            let _result = connection(client, states).await;
+            let _result = connection(client, number, states).await;
             open.fetch_sub(1, Ordering::SeqCst);
         });
     }
 }
 
-async fn connection(client: TcpStream, mut states: watch::Receiver<ProxyState>) -> Result<()> {
-    let ProxyState { server, cuts, .. } = *states.borrow_and_update();
+async fn connection(
+    client: TcpStream,
+    number: usize,
+    mut states: watch::Receiver<ProxyState>,
+) -> Result<()> {
+    let ProxyState { mut server, other_server, cuts, .. } = *states.borrow_and_update();
+    if number % 2 == 1 {
+        server = other_server.unwrap_or(server);
+    }
     let address = client.peer_addr()?.ip();
     let both = async {
         let server = TcpStream::connect((Ipv4Addr::LOCALHOST, server)).await?;

@@ -26,6 +26,13 @@ pub(crate) const DATABASE_LOCK_MS_MAX: u64 = 1_000;
 /// How long a read is retried after lock timeouts. A sweep or a large commit can hold its locks for
 /// several seconds if the database is busy.
 pub(crate) const DATABASE_LOCK_RETRY_MS_MAX: u64 = 10_000;
+/// How long a node may hold a key lock. The database then ends the lock's session. It is also the
+/// longest that a node waits for such a lock, and that a write waits for its release.
+pub(crate) const KEY_LOCK_MS_MAX: u64 = 2_000;
+/// A node that is working releases its key lock this much earlier, which keeps the connection open.
+pub(crate) const KEY_LOCK_MARGIN_MS: u64 = 200;
+/// How often a node checks the key locks for which its writes are waiting.
+pub(crate) const KEY_LOCK_POLL_MS: u64 = 2;
 /// How long the database allows a session to be idle in a transaction.
 pub(crate) const DATABASE_IDLE_IN_TRANSACTION_MS_MAX: u64 = 5_000;
 /// How long `kvstore migrate` waits for other sessions that are migrating or locking the tables.
@@ -56,8 +63,6 @@ pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
 pub(crate) const DATABASE_SKIPPED_KEYS_MAX: usize = 30_000;
 /// The maximum number of rows written by one statement.
 pub(crate) const DATABASE_STATEMENT_ROWS_MAX: usize = 1_000;
-/// A commit group with more keys than this does not use cached query plans to read its rows.
-pub(crate) const DATABASE_CACHED_PLAN_KEYS_MAX: usize = 4_096;
 /// The maximum number of single-key reads combined into one statement.
 pub(crate) const DATABASE_READ_GROUP_KEYS_MAX: usize = 64;
 /// The maximum number of combined read statements in flight.

@@ -8,8 +8,8 @@ use std::{
 use async_trait::async_trait;
 use kvstore_storage::{
     BackingStore, CacheWriteGuard, Fence, FenceOperation, NodeId, OpenError, RejectionReason,
-    ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
-    long_work,
+    ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreState,
+    StoreStatus, long_work,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -39,7 +39,7 @@ use super::{
     revisions::RevisionSequence,
     statements::row_security::HIDDEN_ROWS,
     store_clock::{PostgresStoreClock, TimeSource},
-    writes::{group::GroupWriter, queue::WriteQueue, restore::Restorer},
+    writes::{group::GroupWriter, key_locks::KeyLocks, queue::WriteQueue, restore::Restorer},
 };
 use crate::boot_instant::BootInstant;
 
@@ -62,6 +62,7 @@ pub(crate) struct PostgresStore {
     snapshots: Snapshots,
 
     restorer: Arc<Restorer>,
+    key_locks: Arc<KeyLocks>,
     queue: WriteQueue,
     feed: ChangeFeed,
     maintenance: Vec<BackgroundTask>,
@@ -104,15 +105,17 @@ impl PostgresStore {
         let range_reader =
             Arc::new(RangeReader::new(&pool, &clock, &confirmer, budget, &revisions, &key_reader));
 
-        let writer = GroupWriter::new(&pool, &clock, &revisions, config);
+        let key_locks = Arc::new(KeyLocks::new(&pool));
+        let writer = GroupWriter::new(&pool, &clock, &revisions, &key_locks, config);
         Self {
-            queue: WriteQueue::start(writer, &pool, config.write_max),
+            queue: WriteQueue::start(writer, &pool, &key_locks, config.write_max),
             feed: ChangeFeed::start(&pool, budget),
             restorer: Arc::new(Restorer::new(&pool, &clock, &revisions, config.arrival_max)),
             snapshots: Snapshots::new(&pool, &multi_key_reader, &range_reader),
             statistics: Arc::new(DatabaseStatistics::new(&pool, &revisions)),
             fence: FenceTables::new(&pool, &clock),
             maintenance: Vec::new(),
+            key_locks,
             key_reader,
             multi_key_reader,
             range_reader,
@@ -250,6 +253,10 @@ impl Store for PostgresStore {
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         self.queue.submit(batch, None).await
+    }
+
+    async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
+        self.key_locks.acquire(keys).await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

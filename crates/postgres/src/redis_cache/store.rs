@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_storage::{
     BackingStore, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreSnapshot, StoreStatus,
+    StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
@@ -140,6 +140,10 @@ impl Store for CachedStore {
         let keys: Vec<&Key> = changed.map(|item| &item.key).collect();
         let protection = self.protect_write(keys.into_iter()).await?;
         self.backing_store().write_guarded(batch, protection).await
+    }
+
+    async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
+        self.backing_store().lock_keys(keys).await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -9,6 +9,7 @@ mod postgres;
 mod postgres_availability;
 mod postgres_clock;
 mod postgres_failures;
+mod postgres_growth;
 mod postgres_late;
 mod postgres_limits;
 mod postgres_lock_waits;

@@ -129,20 +129,15 @@ fn sweep_reads_only_its_own_rows_when_keys_begin_to_expire() {
     });
 }
 
-/// A plan that was cached for a tiny table compares every row with every key, which would take
-/// minutes for the largest commit. The batch replaces thousands of keys and updates one more, like
+/// A sequential scan that was planned for a tiny table would compare every row with every key, which
+/// takes minutes for the largest commit. The batch replaces thousands of keys and updates one more, like
 /// a write to a large Redis collection. It is too large for one SQL statement or one call of the
 /// marker script.
 #[test]
-fn large_commit_behind_a_cache_is_applied_without_a_cached_plan() {
+fn large_commit_behind_a_cache_is_applied_without_a_sequential_scan() {
     const PARTS: usize = 6_000;
     run(async {
         let (database, redis) = (Database::new().await, PooledRedis::get());
-        let name = &database.name;
-        database.sql(&format!(
-            "ALTER DATABASE {name} SET log_statement = 'all'; ALTER DATABASE {name} SET \
-             log_parameter_max_length = 0"
-        ));
         let store = open_postgres_with_clock(database.config(), database.clock.clone()).await;
         let config = CacheConfig { times: times_without_audit(), ..CacheConfig::new(redis.url()) };
         let node = CachedTestNode { store: open_cached(store.unwrap(), &config).unwrap() };
@@ -158,10 +153,12 @@ fn large_commit_behind_a_cache_is_applied_without_a_cached_plan() {
         let outcome = node.store.write(Arc::new(batch.expect("a batch"))).await;
         assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{:?}", outcome.err());
         assert_eq!(node.value("head").await.as_deref(), Some("after"));
+        node.store.shutdown().await.expect("a clean shutdown");
+        drop(node);
+
+        let scanned = "SELECT seq_tup_read FROM pg_stat_user_tables WHERE relname = 'kv'";
+        assert_eq!(counter(&database, scanned).await, 0);
         let live = database.sql("SELECT count(*) FROM kv WHERE value IS NOT NULL");
         assert_eq!(live, PARTS.to_string());
-        let log = std::fs::read(database.server.log()).expect("the server's log");
-        let headers = include_str!("../../src/database/sql/headers.sql").lines().next().unwrap();
-        assert!(String::from_utf8_lossy(&log).contains(&format!("execute <unnamed>: {headers}")));
     });
 }

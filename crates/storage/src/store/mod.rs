@@ -10,6 +10,7 @@ pub(crate) mod backing_store;
 pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
+pub(crate) mod key_lock;
 pub(crate) mod maintenance;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -24,8 +25,8 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClusterNode, Maintenance, SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot,
-    StoreStatus, error::StoreError, memory::budget::ReservedRead,
+    ClusterNode, Maintenance, SkippedTime, SpaceClass, StoreCapabilities, StoreKeyLock,
+    StoreSnapshot, StoreStatus, error::StoreError, memory::budget::ReservedRead,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -155,6 +156,13 @@ pub trait Store: Send + Sync + 'static {
         _class: SpaceClass,
     ) -> Result<Outcome, StoreError> {
         self.write(batch).await
+    }
+
+    /// Waits for this node's turn to write keys that other nodes keep changing. It locks at most the
+    /// first `STORE_LOCK_KEYS_MAX` keys. Returns `None` if the store has no such locks, or cannot get
+    /// one in time.
+    async fn lock_keys(&self, _keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
+        None
     }
 
     /// Restores entries with all their metadata and returns once they are durable.

@@ -2,7 +2,7 @@
 
 use std::{fs, thread};
 
-use kvstore_testkit::{PostgresOptions, PostgresServer, http_status};
+use kvstore_testkit::{CitusCluster, PostgresOptions, PostgresServer, http_status};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::pooler::serve;
@@ -12,63 +12,27 @@ use crate::support::{
     running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
-struct Citus {
-    coordinator: PostgresServer,
-    workers: [PostgresServer; 2],
-    url: String,
-}
-
 fn sql(server: &PostgresServer, text: &str) -> String {
     server.sql("postgres", text).expect(text)
 }
 
-fn start_server() -> PostgresServer {
-    let settings = [
-        ("shared_preload_libraries", "citus"),
-        ("citus.node_conninfo", "sslmode=disable"),
-        ("synchronous_commit", "off"),
-    ];
-    let settings = settings.map(|(name, value)| (name.into(), value.into())).into();
-    let server = PostgresServer::start(PostgresOptions { settings, ..PostgresOptions::default() });
-    let server = server.expect("Citus must be installed; see examples/citus/README.md");
-    sql(&server, "CREATE ROLE kv LOGIN; GRANT ALL ON SCHEMA public TO kv; CREATE EXTENSION citus");
-    server
+/// Starts two workers, and distributes kvstore's table over them.
+fn start_citus() -> CitusCluster {
+    let options = PostgresOptions::with_settings(&[("synchronous_commit", "off")]);
+    let citus = CitusCluster::start(2, &options).expect("a cluster");
+    command(&citus, &["migrate", "--distribute"], 0);
+    citus
 }
 
-impl Citus {
-    fn start() -> Self {
-        let coordinator = start_server();
-        let workers = [start_server(), start_server()];
-        sql(
-            &coordinator,
-            &format!("SELECT citus_set_coordinator_host('127.0.0.1', {})", coordinator.port()),
-        );
-        for worker in &workers {
-            sql(&coordinator, &format!("SELECT citus_add_node('127.0.0.1', {})", worker.port()));
-        }
+fn command(citus: &CitusCluster, arguments: &[&str], code: i32) -> String {
+    let mut command = kvstore(arguments);
+    command.args(["--storage", "postgres", "--database-url", &citus.url()]);
+    command.env("KVSTORE_LISTEN", "127.0.0.1:0");
+    expect_exit(&run(command, b""), code)
+}
 
-        let url = coordinator.url("postgres").replace("postgres@", "kv@");
-        let citus = Self { coordinator, workers, url };
-        citus.command(&["migrate", "--distribute"], 0);
-        citus
-    }
-
-    fn command(&self, arguments: &[&str], code: i32) -> String {
-        let mut command = kvstore(arguments);
-        command.args(["--storage", "postgres", "--database-url", &self.url]);
-        command.env("KVSTORE_LISTEN", "127.0.0.1:0");
-        expect_exit(&run(command, b""), code)
-    }
-
-    fn keys_on(&self, worker: &PostgresServer, count: usize) -> Vec<String> {
-        let query = format!(
-            "SELECT 'k' || n FROM generate_series(1, 200) AS n JOIN pg_dist_shard_placement \
-             ON shardid = get_shard_id_for_distribution_column('kv', 'k' || n) \
-             WHERE nodeport = {} ORDER BY n LIMIT {count}",
-            worker.port()
-        );
-        sql(&self.coordinator, &query).lines().map(String::from).collect()
-    }
+fn keys_on(citus: &CitusCluster, worker: &PostgresServer, count: usize) -> Vec<String> {
+    citus.keys_on(worker, count).expect("keys")
 }
 
 /// Runs `work` while only commits write the WAL, and then crashes the server.
@@ -83,21 +47,21 @@ fn crash_after(server: &PostgresServer, work: impl FnOnce()) {
     server.restart().expect("a recovery");
 }
 
-fn assert_problem_is_reported(citus: &Citus, node: &ServerProcess, problem: &str) {
+fn assert_problem_is_reported(citus: &CitusCluster, node: &ServerProcess, problem: &str) {
     eventually(problem, || node.health("/storage/problem").to_string().contains(problem));
     assert_eq!(node.health("/status"), "degraded");
 
-    let report = citus.command(&["doctor"], 1);
+    let report = command(citus, &["doctor"], 1);
     assert!(report.contains(problem), "{report}");
 }
 
 #[test]
 #[ignore = "needs Citus"]
 fn crash_of_a_worker_loses_no_write() {
-    let citus = Citus::start();
-    let keys = citus.keys_on(&citus.workers[0], 20);
+    let citus = start_citus();
+    let keys = keys_on(&citus, &citus.workers[0], 20);
     for pooling in ["session", "transaction"] {
-        let node = serve(&citus.url, &[&LISTEN[..], &["--database-pooling", pooling]].concat());
+        let node = serve(&citus.url(), &[&LISTEN[..], &["--database-pooling", pooling]].concat());
         let mut wire = RespClient::connect(&node);
         for (command, expected) in [
             ("SET KEY 1 EX 900", "1"),
@@ -121,22 +85,22 @@ fn crash_of_a_worker_loses_no_write() {
 #[test]
 #[ignore = "needs Citus"]
 fn stopped_worker_affects_only_its_own_keys() {
-    let citus = Citus::start();
-    let node = &serve(&citus.url, &LISTEN);
-    let [first, second] = &citus.workers;
+    let citus = start_citus();
+    let node = &serve(&citus.url(), &LISTEN);
+    let (first, second) = (&citus.workers[0], &citus.workers[1]);
     for (stopped, running) in [(first, second), (second, first)] {
         stopped.stop().expect("a running worker");
         assert_problem_is_reported(&citus, node, &format!(":{} cannot be queried", stopped.port()));
 
         let requests = [("GET", ""), ("PUT", r#"{"value": 1}"#)].into_iter().cycle();
         let failing =
-            citus.keys_on(stopped, 6).into_iter().zip(requests).map(|(key, (method, body))| {
+            keys_on(&citus, stopped, 6).into_iter().zip(requests).map(|(key, (method, body))| {
                 let request = format!("{method} /kv-store/v1/kv/{key}/");
                 move || assert_eq!(http_status(&node.http(&request, JSON, body)), 503)
             });
         with_workers(failing, || {
             thread::scope(|scope| {
-                for key in citus.keys_on(running, 3) {
+                for key in keys_on(&citus, running, 3) {
                     scope.spawn(move || use_key(node, &key));
                 }
             });
@@ -150,9 +114,9 @@ fn stopped_worker_affects_only_its_own_keys() {
 #[test]
 #[ignore = "needs Citus"]
 fn stopped_worker_fails_only_its_own_commands_of_a_pipeline() {
-    let citus = Citus::start();
-    let node = serve(&citus.url, &LISTEN);
-    let [good, bad] = citus.workers.each_ref().map(|worker| citus.keys_on(worker, 1).remove(0));
+    let citus = start_citus();
+    let node = serve(&citus.url(), &LISTEN);
+    let [good, bad] = [0, 1].map(|worker| keys_on(&citus, &citus.workers[worker], 1).remove(0));
     citus.workers[1].stop().expect("a running worker");
 
     let mut wire = RespClient::connect(&node);
@@ -182,10 +146,10 @@ fn use_key(node: &ServerProcess, key: &str) {
 #[test]
 #[ignore = "needs Citus"]
 fn health_and_doctor_examine_the_workers() {
-    let citus = Citus::start();
-    let node = serve(&citus.url, &[]);
+    let citus = start_citus();
+    let node = serve(&citus.url(), &[]);
     let worker = &citus.workers[1];
-    let report = citus.command(&["doctor"], 0);
+    let report = command(&citus, &["doctor"], 0);
     assert!(report.contains(&format!(":{}, PostgreSQL does not sync", worker.port())), "{report}");
 
     for (setting, problem) in [
@@ -210,8 +174,8 @@ fn workers_accept_the_settings_of_writes_and_restores() {
         http(&source, "PUT", "kv/key/", r#"{"value": 1}"#);
         let export = source.client(&["export", "--with-metadata"], b"").stdout;
 
-        let citus = Citus::start();
-        let node = serve(&citus.url, &["--database-pooling", pooling]);
+        let citus = start_citus();
+        let node = serve(&citus.url(), &["--database-pooling", pooling]);
         expect_exit(
             &node.client(&["import", "-", "--with-metadata", "--retry-for", "1"], &export),
             0,

@@ -178,7 +178,7 @@ impl ExpiryConfirmer {
         let latest_requested = self.requested_time.swap(0, Ordering::AcqRel);
         let micros = latest_requested.max(at.as_micros());
         self.pool.retry_lock_timeouts(|| async {
-                retried!(self.pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
+                retried!(self.pool, pooled => pooled.with_session_settings(TransactionKind::Write, pooled.execute(&pooled.statements.save_time, &[&micros])))
             })
             .await?;
 

@@ -7,7 +7,7 @@ use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::sweeper::Backlog;
 use crate::database::{
-    pool::{ConnectionPool, retried},
+    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
     rows::{self, bigint, micros},
 };
 
@@ -28,7 +28,9 @@ impl IdempotencyPruner {
     #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
     pub(super) async fn check_size(&mut self, pool: &ConnectionPool) -> Result<(), StoreError> {
         let bytes_max = bigint(self.bytes_max);
-        let row = retried!(pool, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]))?;
+        let row = retried!(pool, pooled => pooled.with_any_plan(
+            pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]),
+        ))?;
 
         let newest_beyond_limit: Option<i64> = rows::column(&row, 0)?;
         self.size_cutoff = newest_beyond_limit.unwrap_or(i64::MIN);
@@ -65,5 +67,8 @@ impl IdempotencyPruner {
 /// Removes up to `REMOVED_MAX` records whose timestamp is `cutoff` or earlier, and counts them.
 async fn remove_until(pool: &ConnectionPool, cutoff: i64) -> Result<u64, StoreError> {
     let limit = bigint(REMOVED_MAX);
-    retried!(pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))
+    retried!(pool, pooled => pooled.with_session_settings(
+        TransactionKind::Cleanup,
+        pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit]),
+    ))
 }

@@ -130,16 +130,24 @@ impl Sweeper {
 
     /// Returns the first expiry time from `search_from` on, if it has passed.
     async fn oldest_expiry(&self, now: Timestamp) -> Result<Option<Timestamp>, StoreError> {
-        let row = retried!(self.pool, pooled => pooled.query_one(&pooled.statements.first_expiry, &[&self.search_from]))?;
-        let first_expiry = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
-        Ok(first_expiry.filter(|at| *at <= now))
+        let row = retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Snapshot,
+            pooled.query_opt(&pooled.statements.first_expiry, &[&self.search_from]),
+        ))?;
+        let Some(row) = row else { return Ok(None) };
+
+        let first_expiry = Timestamp::from_micros(rows::column(&row, 0)?);
+        Ok((first_expiry <= now).then_some(first_expiry))
     }
 
     /// Reclaims some of the rows that have expired.
     async fn reclaim_rows(&self, span: ExpiredSpan) -> Result<Backlog, StoreError> {
         // Record that the table has held rows before removing any, so that a restore can tell an
         // emptied store from a new one.
-        retried!(self.pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.mark_reclaimed, &[])))?;
+        retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Write,
+            pooled.execute(&pooled.statements.mark_reclaimed, &[]),
+        ))?;
 
         let backlog = self.reclaim_once(span).await?;
         // A table that Citus has distributed uses only one connection.
@@ -193,8 +201,8 @@ impl Sweeper {
         let parameters: [&(dyn ToSql + Sync); 4] =
             [&span.now.as_micros(), &limit, &tombstones_until, &span.oldest.as_micros()];
 
-        let row = retried!(self.pool, pooled => pooled.with_index_scans(
-            TransactionKind::Write,
+        let row = retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Cleanup,
             pooled.query_one(&pooled.statements.reclaim, &parameters),
         ))?;
         Ok(Reclaimed { rows: rows::count(&row, 0)?, entries: rows::count(&row, 1)? })
@@ -204,7 +212,10 @@ impl Sweeper {
     /// locks, and each change is conditional on the revision that was read.
     async fn reclaim_distributed(&self, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
-        let found = retried!(self.pool, pooled => pooled.query(&pooled.statements.expired_rows, &[&now.as_micros(), &limit]))?;
+        let found = retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Snapshot,
+            pooled.query(&pooled.statements.expired_rows, &[&now.as_micros(), &limit]),
+        ))?;
 
         let mut expired = Vec::new();
         let mut tombstones = Vec::new();
@@ -225,12 +236,18 @@ impl Sweeper {
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = tombstone_expiry(now);
-            retried!(self.pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.write_tombstones, &[&keys, &revisions, &until])))?;
+            retried!(self.pool, pooled => pooled.with_session_settings(
+                TransactionKind::Cleanup,
+                pooled.execute(&pooled.statements.write_tombstones, &[&keys, &revisions, &until]),
+            ))?;
         }
 
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
-            retried!(self.pool, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
+            retried!(self.pool, pooled => pooled.with_session_settings(
+                TransactionKind::Cleanup,
+                pooled.execute(&pooled.statements.remove, &[&keys, &revisions, &now.as_micros()]),
+            ))?;
         }
 
         Ok(Reclaimed { rows: found.len(), entries: expired.len() })

@@ -65,7 +65,7 @@ pub(super) async fn advance_log(
 ) -> Result<LogEnd, StoreError> {
     let row = match time_limit {
         AdvanceTimeout::Usual => {
-            retried!(pool, pooled => pooled.with_timeouts(pooled.query_one(&pooled.statements.feed_advance, &[])))?
+            retried!(pool, pooled => pooled.with_session_settings(TransactionKind::Write, pooled.query_one(&pooled.statements.feed_advance, &[])))?
         }
         AdvanceTimeout::Extended(limit) => advance_log_within(pool, limit).await?,
     };

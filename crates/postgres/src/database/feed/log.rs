@@ -7,7 +7,7 @@ use tokio_postgres::{Row, types::ToSql};
 
 use super::segment::{Commit, CommitId, LoggedChange, Segment};
 use crate::database::{
-    pool::{ConnectionPool, pooling_mode::TransactionKind, retried},
+    pool::{ConnectionPool, retried},
     rows::{self, AFTER_HEADER, bigint},
 };
 
@@ -41,7 +41,7 @@ pub(super) async fn read_segment(
     let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
     let filter: [&(dyn ToSql + Sync); 6] =
         [&after, &until, &prefix, &revision, &limit, &value_prefixes];
-    let (commit_rows, change_rows) = retried!(pool, pooled => pooled.with_index_scans(TransactionKind::Snapshot, async {
+    let (commit_rows, change_rows) = retried!(pool, pooled => pooled.in_snapshot(async {
         let commits = pooled.query(&pooled.statements.feed_commits, &range);
         let changes = pooled.query(&pooled.statements.feed_changes, &filter);
         let (commits, changes) = tokio::join!(biased; commits, changes);

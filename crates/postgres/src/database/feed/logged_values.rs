@@ -65,7 +65,7 @@ pub(super) async fn read_logged_values(
         ids.iter().map(|id| (id.key.as_str(), bigint(id.revision))).unzip();
 
     let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
-    let rows = retried!(pool, pooled => pooled.with_index_scans(
+    let rows = retried!(pool, pooled => pooled.with_session_settings(
         TransactionKind::Snapshot,
         pooled.query(&pooled.statements.feed_values, &parameters),
     ))?;

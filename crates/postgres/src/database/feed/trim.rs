@@ -58,8 +58,8 @@ impl FeedTrimmer {
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
 
-        let row = retried!(self.pool, pooled => pooled.with_index_scans(
-            TransactionKind::Write,
+        let row = retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Cleanup,
             pooled.query_opt(&pooled.statements.feed_trim, &parameters),
         ))?;
         let Some(row) = row else { return Ok(false) };
@@ -69,8 +69,10 @@ impl FeedTrimmer {
     }
 
     async fn publish_age(&self) -> Result<(), StoreError> {
-        let row =
-            retried!(self.pool, pooled => pooled.query_opt(&pooled.statements.feed_age, &[]))?;
+        let row = retried!(self.pool, pooled => pooled.with_session_settings(
+            TransactionKind::Snapshot,
+            pooled.query_opt(&pooled.statements.feed_age, &[]),
+        ))?;
         let micros: i64 = row.map_or(Ok(0), |row| rows::column(&row, 0))?;
 
         let age = Duration::from_micros(micros.max(0).unsigned_abs());

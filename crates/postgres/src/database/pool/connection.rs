@@ -18,7 +18,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::pooling_mode::{BeginStatements, PoolingMode, TransactionKind};
+use super::pooling_mode::{BeginStatements, PoolingMode, TransactionKind, plan_settings};
 use crate::database::{
     limits::DATABASE_RESPONSE_MS_MAX,
     statements::{SqlQuery, Statements},
@@ -54,22 +54,32 @@ impl DatabaseConnection {
         try_join_all(messages.map(|message| self.client.batch_execute(message))).await.map(drop)
     }
 
-    /// Returns whether a statement has its timeouts and a durable commit even outside a transaction.
+    /// Returns whether a statement has its timeouts, its restricted plans and a durable commit even
+    /// outside a transaction.
     pub(crate) fn has_session_settings(&self) -> bool {
         self.pooling == PoolingMode::Session && !self.is_distributed
     }
 
-    /// Runs a statement that may wait for row locks. If timeouts cannot be set for the session, the
-    /// statement is wrapped in a transaction that sets them. The statement must be idempotent,
-    /// because callers retry it even though it may already have been committed.
-    pub(crate) async fn with_timeouts<T>(
+    /// Runs a statement that may wait for row locks, or that searches a table. If the session cannot
+    /// keep its settings, the statement is wrapped in a transaction that applies them. The statement
+    /// must be idempotent, because callers retry it even though it may already have been committed.
+    pub(crate) async fn with_session_settings<T>(
         &self,
+        kind: TransactionKind,
         statement: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         if self.has_session_settings() {
             return statement.await;
         }
-        self.in_one_transaction(TransactionKind::Write, statement, "COMMIT").await
+        self.in_one_transaction(kind, statement, "COMMIT").await
+    }
+
+    /// Runs reads on one snapshot.
+    pub(crate) async fn in_snapshot<T>(
+        &self,
+        statements: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.in_one_transaction(TransactionKind::Snapshot, statements, "COMMIT").await
     }
 
     /// Runs a statement only to wait for row locks. The transaction is rolled back, because a commit
@@ -81,17 +91,13 @@ impl DatabaseConnection {
         self.in_one_transaction(TransactionKind::Write, statement, "ROLLBACK").await
     }
 
-    /// Runs statements in one transaction in which the planner avoids sequential scans. A table can
-    /// grow long before its statistics are updated, so a plan that was cached while the table was
-    /// empty would otherwise scan all of it.
-    pub(crate) async fn with_index_scans<T>(
+    /// Runs a read of a whole table, for which an index would be the slower way.
+    pub(crate) async fn with_any_plan<T>(
         &self,
-        kind: TransactionKind,
-        statements: impl Future<Output = Result<T, Error>>,
+        statement: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let settings = "SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL \
-            enable_bitmapscan = off; SET LOCAL jit = off";
-        self.with_settings(kind, settings, statements).await
+        let settings = plan_settings("DEFAULT").join("; ");
+        self.with_settings(TransactionKind::Write, &settings, statement).await
     }
 
     /// Runs statements in one transaction, after the SET LOCAL commands in `settings`.
@@ -168,7 +174,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Vec<Row>, Error> {
         match query {
-            SqlQuery::Prepared(statement, _) => self.client.query(statement, parameters).await,
+            SqlQuery::Prepared(statement) => self.client.query(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed(sql, &typed(parameters, types)).await
             }
@@ -181,7 +187,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Row, Error> {
         match query {
-            SqlQuery::Prepared(statement, _) => self.client.query_one(statement, parameters).await,
+            SqlQuery::Prepared(statement) => self.client.query_one(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_one(sql, &typed(parameters, types)).await
             }
@@ -194,7 +200,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Option<Row>, Error> {
         match query {
-            SqlQuery::Prepared(statement, _) => self.client.query_opt(statement, parameters).await,
+            SqlQuery::Prepared(statement) => self.client.query_opt(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_opt(sql, &typed(parameters, types)).await
             }
@@ -207,7 +213,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<u64, Error> {
         match query {
-            SqlQuery::Prepared(statement, _) => self.client.execute(statement, parameters).await,
+            SqlQuery::Prepared(statement) => self.client.execute(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.execute_typed(sql, &typed(parameters, types)).await
             }

@@ -26,8 +26,11 @@ use deadpool::{
     Runtime,
     managed::{self, QueueMode},
 };
-use kvstore_storage::{StoreError, TimeLimits};
-use tokio::time::{Instant, sleep, timeout_at};
+use kvstore_storage::{RejectionReason, StoreError, TimeLimits};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, timeout, timeout_at},
+};
 
 use self::{
     availability::DatabaseAvailability,
@@ -54,6 +57,9 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 pub(super) struct ConnectionPool {
     connections: managed::Pool<ConnectionManager>,
     limiter: ConnectionLimiter,
+    /// Limits the transactions that stay open while their request does other work. They may hold
+    /// half of the connections.
+    long_transactions: Arc<Semaphore>,
     time_limits: &'static TimeLimits,
     /// The incarnation of the server that responded last.
     server: AtomicU64,
@@ -85,6 +91,7 @@ impl ConnectionPool {
         Ok(Self {
             connections,
             limiter: ConnectionLimiter::new(connections_max),
+            long_transactions: Arc::new(Semaphore::new((connections_max / 2).max(1))),
             time_limits,
             server: AtomicU64::new(0),
             lock_retry: tokio::sync::Mutex::default(),
@@ -151,6 +158,26 @@ impl ConnectionPool {
             }
             _ => {}
         }
+    }
+
+    /// Waits until a snapshot may keep a connection.
+    pub(super) async fn reserve_for_snapshot(&self) -> Result<OwnedSemaphorePermit, StoreError> {
+        let permit = Arc::clone(&self.long_transactions).acquire_owned();
+        match timeout(self.time_limits.queue_wait, permit).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(RejectionReason::ReadQueueFull.into()),
+        }
+    }
+
+    /// Lets a key lock keep a connection, if one can be spared. A lock counts twice, because its
+    /// owner needs a second connection for its reads and writes.
+    pub(super) fn try_reserve_for_key_lock(&self) -> Option<OwnedSemaphorePermit> {
+        let permits = match self.capacity() {
+            0 | 1 => return None,
+            2 | 3 => 1,
+            _ => 2,
+        };
+        Arc::clone(&self.long_transactions).try_acquire_many_owned(permits).ok()
     }
 
     /// Runs a statement that is safe to repeat, and retries it after lock timeouts. All such retries

@@ -2,9 +2,10 @@
 //! whole lifetime. Behind PgBouncer in transaction mode, each transaction may use a different
 //! process, so session state such as prepared statements, settings and locks cannot be used.
 //!
-//! In that mode, any statement that may wait for row locks runs in a transaction that sets the
-//! timeouts (`DatabaseConnection::with_timeouts`). A plain read needs no transaction, because only
-//! a schema change can block it, and it is canceled a second after its caller stops waiting.
+//! In that mode, a statement that may wait for row locks, or that has a choice of plans, runs in a
+//! transaction that applies the settings (`DatabaseConnection::with_session_settings`). A read of
+//! named keys needs no transaction. It is planned for the table's current size, only a schema change
+//! can block it, and it is canceled a second after its caller stops waiting.
 //!
 //! Transaction mode costs a new plan for every statement, and one more round trip for a single
 //! write. Nodes in both modes can share a database. PgBouncer needs neither
@@ -67,14 +68,26 @@ impl FromStr for PoolingMode {
 pub(crate) enum TransactionKind {
     /// Several reads that share one snapshot.
     Snapshot,
-    /// A write, whose commit must wait for the disk.
+    /// A write of named rows, whose commit must wait for the disk.
     Write,
+    /// A write that searches for its rows.
+    Cleanup,
 }
+
+/// The planner's settings that are turned off, so that every statement follows an index.
+///
+/// The planner judges a table by its statistics, and a session keeps its plans. A table can grow
+/// long before either is updated, so a plan that was good for a small table would read all of a
+/// large one. A statement that cannot avoid a disabled step gets a huge estimated cost, for which
+/// PostgreSQL would compile it, so `jit` is off too.
+pub(super) const DISABLED_PLANS: [&str; 4] =
+    ["enable_seqscan", "enable_bitmapscan", "enable_sort", "jit"];
 
 /// The messages that begin each kind of transaction on one connection.
 pub(super) struct BeginStatements {
-    snapshot: String,
+    snapshot: Vec<String>,
     write: Vec<String>,
+    cleanup: Vec<String>,
 }
 
 impl BeginStatements {
@@ -82,29 +95,33 @@ impl BeginStatements {
     pub(super) fn new(pooling: PoolingMode) -> Self {
         let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         if pooling == PoolingMode::Session {
-            return Self { snapshot: snapshot.into(), write: vec!["BEGIN".into()] };
+            let write = vec!["BEGIN".to_owned()];
+            return Self { snapshot: vec![snapshot.into()], cleanup: write.clone(), write };
         }
 
         let limits = format!(
             "{}; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}",
             statement_limits().join("; ")
         );
+        let plans = plan_settings("off").join("; ");
 
         // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
         // REPEATABLE READ transaction take its snapshot at this point.
         let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
             WHERE current_setting('synchronous_commit') = 'off'";
+        let write = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {ENABLE_WARNINGS}; \
+             {enable_synchronous_commit}"
+        );
 
         Self {
-            snapshot: format!("{snapshot}; {limits}"),
-            write: vec![format!(
-                "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {ENABLE_WARNINGS}; \
-                 {enable_synchronous_commit}"
-            )],
+            snapshot: vec![format!("{snapshot}; {limits}; {plans}")],
+            cleanup: vec![format!("{write}; {plans}")],
+            write: vec![write],
         }
     }
 
-    /// Makes writes use the coordinator's settings on the workers of Citus too. Citus forwards
+    /// Makes transactions use the coordinator's settings on the workers of Citus too. Citus forwards
     /// neither the settings of a session nor calls of `set_config`, but only `SET LOCAL`.
     pub(super) fn extend_to_workers(&mut self, synchronous_commit: &str) {
         // A write must be durable, so `off` is not passed on.
@@ -115,18 +132,31 @@ impl BeginStatements {
 
         // Citus forwards the whole message that contains a setting, so each setting is sent in a
         // separate message.
-        self.write.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
-        self.write.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
-        self.write.extend(statement_limits());
-        self.write.push(ENABLE_WARNINGS.into());
+        for messages in [&mut self.snapshot, &mut self.write, &mut self.cleanup] {
+            messages.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
+        }
+        for messages in [&mut self.write, &mut self.cleanup] {
+            messages.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
+            messages.extend(statement_limits());
+            messages.push(ENABLE_WARNINGS.into());
+        }
+        for messages in [&mut self.snapshot, &mut self.cleanup] {
+            messages.extend(plan_settings("off"));
+        }
     }
 
     pub(super) fn get(&self, kind: TransactionKind) -> &[String] {
         match kind {
-            TransactionKind::Snapshot => std::slice::from_ref(&self.snapshot),
+            TransactionKind::Snapshot => &self.snapshot,
             TransactionKind::Write => &self.write,
+            TransactionKind::Cleanup => &self.cleanup,
         }
     }
+}
+
+/// Returns the commands that give each of the [`DISABLED_PLANS`] a value for one transaction.
+pub(super) fn plan_settings(value: &str) -> [String; 4] {
+    DISABLED_PLANS.map(|name| format!("SET LOCAL {name} = {value}"))
 }
 
 /// PostgreSQL sends a warning if a standby did not confirm a commit.

@@ -20,7 +20,7 @@ use tokio_postgres::{
 
 use super::{
     availability::report_fsync_off,
-    pooling_mode::{BeginStatements, PoolingMode},
+    pooling_mode::{BeginStatements, DISABLED_PLANS, PoolingMode},
     state::PoolState,
 };
 use crate::database::{
@@ -128,9 +128,9 @@ impl SessionSetup {
         Ok(())
     }
 
-    /// Sets the session's timeouts and makes its commits synchronous, except with transaction
-    /// pooling, where each transaction applies these settings itself. Also updates the store clock,
-    /// and returns the start time of the server.
+    /// Sets the session's timeouts, restricts its plans and makes its commits synchronous, except
+    /// with transaction pooling, where each transaction applies these settings itself. Also updates
+    /// the store clock, and returns the start time of the server.
     async fn configure_session(
         &self,
         client: &Client,
@@ -151,8 +151,13 @@ impl SessionSetup {
 
         let row = match self.pooling {
             PoolingMode::Session => {
-                let values: [&(dyn ToSql + Sync); 4] = [statement, lock, idle, &row_security];
-                let parameters = values.map(|value| (value, Type::TEXT));
+                let parameters: [(&(dyn ToSql + Sync), Type); 5] = [
+                    (statement, Type::TEXT),
+                    (lock, Type::TEXT),
+                    (idle, Type::TEXT),
+                    (&row_security, Type::TEXT),
+                    (&DISABLED_PLANS.as_slice(), Type::TEXT_ARRAY),
+                ];
                 client
                     .query_typed_one(include_str!("../sql/begin_connection.sql"), &parameters)
                     .await?

@@ -87,6 +87,10 @@ impl MultiKeyReader {
         value_count: usize,
         mut source: ReadSource<'_>,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        if keys.is_empty() {
+            return Ok(ResponseReservation::new(&self.budget).attach(Vec::new()));
+        }
+
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         // The first query returns the values up to this size.
         let mut inline_max = bigint(INLINE_VALUE_BYTES_MAX as u64);

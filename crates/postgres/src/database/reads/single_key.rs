@@ -263,7 +263,10 @@ impl ReadTask {
     async fn run(mut self) {
         while !self.is_finished {
             let waiters = self.reader.queue.take();
-            self.reader.read_combined(waiters).await;
+            // Another task may have taken the reads for which this one was started.
+            if !waiters.is_empty() {
+                self.reader.read_combined(waiters).await;
+            }
             self.is_finished = !self.reader.queue.should_continue();
         }
     }

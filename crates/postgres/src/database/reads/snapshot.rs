@@ -7,8 +7,7 @@ use kvstore_storage::{RejectionReason, ReservedRead, StoreError, StoreSnapshot};
 use kvstore_types::{Entry, Key, Page, RangeQuery};
 use tokio::{
     runtime::Handle,
-    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    sync::{Mutex, OwnedSemaphorePermit},
 };
 
 use super::{
@@ -25,12 +24,10 @@ use crate::database::{
     },
 };
 
-/// Begins snapshots, which may together hold half of the connections.
 pub(crate) struct Snapshots {
     pool: Arc<ConnectionPool>,
     multi_key_reader: Arc<MultiKeyReader>,
     range_reader: Arc<RangeReader>,
-    permits: Arc<Semaphore>,
 }
 
 impl Snapshots {
@@ -39,12 +36,10 @@ impl Snapshots {
         multi_key_reader: &Arc<MultiKeyReader>,
         range_reader: &Arc<RangeReader>,
     ) -> Self {
-        let snapshots_max = (pool.capacity() / 2).max(1);
         Self {
             pool: Arc::clone(pool),
             multi_key_reader: Arc::clone(multi_key_reader),
             range_reader: Arc::clone(range_reader),
-            permits: Arc::new(Semaphore::new(snapshots_max)),
         }
     }
 
@@ -54,11 +49,7 @@ impl Snapshots {
             return Ok(None);
         }
 
-        let wait = self.pool.time_limits().queue_wait;
-        let Ok(Ok(permit)) = timeout(wait, Arc::clone(&self.permits).acquire_owned()).await else {
-            return Err(RejectionReason::ReadQueueFull.into());
-        };
-
+        let permit = self.pool.reserve_for_snapshot().await?;
         let mut pooled = self.pool.get().await?;
         // Mark the connection before BEGIN is sent. If this future is dropped while it waits for
         // the response, the connection is then closed instead of being reused with an open

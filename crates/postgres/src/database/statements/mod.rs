@@ -14,12 +14,10 @@ use std::{borrow::Cow, sync::Arc};
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
 use self::{qualifier::SchemaQualifier, row_security::guarded};
-use super::limits::DATABASE_CACHED_PLAN_KEYS_MAX;
 
 #[derive(Clone)]
 pub(super) enum SqlQuery {
-    /// A prepared statement and its text.
-    Prepared(Statement, &'static str),
+    Prepared(Statement),
     /// The text of a statement and the types of its parameters.
     Unprepared(Cow<'static, str>, Vec<Type>),
 }
@@ -53,7 +51,7 @@ macro_rules! statements {
                 Ok(Self {
                     schema: SchemaQualifier::default(),
                     has_guards: false,
-                    $($name: SqlQuery::Prepared($name, sql_file!($name)),)+
+                    $($name: SqlQuery::Prepared($name),)+
                 })
             }
 
@@ -79,7 +77,7 @@ statements! {
 
     // Writes
     headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock,
-    upsert, upsert_autocommit, upsert_idempotency,
+    upsert, upsert_autocommit, upsert_idempotency, lock_keys, held_key_locks,
 
     // The change feed
     feed_advance, feed_commits, feed_changes, feed_values, feed_insert, feed_trim, feed_age,
@@ -123,21 +121,9 @@ impl Statements {
 }
 
 impl SqlQuery {
-    /// Returns the form of the statement to use for an array of `keys` keys. A large array needs a
-    /// new plan, because a plan that was cached for a tiny table compares each row with each key.
-    /// PostgreSQL plans an unprepared statement each time, so a large array gets that form.
-    pub(super) fn for_keys(&self, keys: usize) -> Cow<'_, Self> {
-        match self {
-            Self::Prepared(_, sql) if keys > DATABASE_CACHED_PLAN_KEYS_MAX => {
-                Cow::Owned(self.to_unprepared(Cow::Borrowed(*sql)))
-            }
-            _ => Cow::Borrowed(self),
-        }
-    }
-
     fn to_unprepared(&self, sql: Cow<'static, str>) -> Self {
         match self {
-            Self::Prepared(statement, _) => Self::Unprepared(sql, statement.params().to_vec()),
+            Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),
             Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
         }
     }

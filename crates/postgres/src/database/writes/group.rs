@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::{
     commit::Committer,
+    key_locks::{HeldLocks, KeyLocks},
     plan::{BatchDecision, CommitPlan},
     snapshot::{LockMode, SnapshotReader},
 };
@@ -31,7 +32,10 @@ use crate::{
         config::PostgresConfig,
         errors::query::AttemptFailure,
         limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
-        pool::{ConnectionPool, pooled_connection::roll_back},
+        pool::{
+            ConnectionPool,
+            pooled_connection::{PooledConnection, roll_back},
+        },
         revisions::RevisionSequence,
         store_clock::PostgresStoreClock,
     },
@@ -39,15 +43,28 @@ use crate::{
 
 pub(super) type BatchResult = Result<Outcome, StoreError>;
 
+/// What the caller of a batch learns from its commit group.
+pub(super) enum BatchReply {
+    Finished(BatchResult),
+    /// Nothing was written, because another node has locked some of the batch's keys. The caller gets
+    /// its guard back, and queues the batch again once those locks are released.
+    Locked {
+        locks: HeldLocks,
+        guard: Option<Box<dyn CacheWriteGuard>>,
+    },
+}
+
 /// A batch in a commit group, with the channel for its result.
 pub(super) struct GroupedBatch {
     pub(super) batch: Arc<WriteBatch>,
-    pub(super) reply: oneshot::Sender<BatchResult>,
+    pub(super) reply: oneshot::Sender<BatchReply>,
     /// The batch must not be written after this time, because by then its caller and the other
     /// nodes may assume that it can no longer take effect.
     pub(super) deadline: BootInstant,
     /// The guard that keeps the cache consistent during the write, if there is a cache.
     pub(super) guard: Option<Box<dyn CacheWriteGuard>>,
+    /// A batch waits for key locks only once, so that later locks cannot starve it.
+    pub(super) has_waited_for_locks: bool,
 }
 
 impl GroupedBatch {
@@ -72,7 +89,13 @@ impl GroupedBatch {
         if let Some(guard) = self.guard {
             guard.conclude(&result);
         }
-        let _ = self.reply.send(result);
+        let _ = self.reply.send(BatchReply::Finished(result));
+    }
+
+    fn return_to_caller(self, locks: HeldLocks) {
+        // The caller will not write again soon, so other batches must not wait for it.
+        drop(self.batch.take_hold());
+        let _ = self.reply.send(BatchReply::Locked { locks, guard: self.guard });
     }
 }
 
@@ -80,6 +103,7 @@ impl GroupedBatch {
 pub(crate) struct GroupWriter {
     pool: Arc<ConnectionPool>,
     revisions: Arc<RevisionSequence>,
+    key_locks: Arc<KeyLocks>,
     snapshot_reader: SnapshotReader,
     committer: Committer,
 }
@@ -89,11 +113,13 @@ impl GroupWriter {
         pool: &Arc<ConnectionPool>,
         clock: &Arc<PostgresStoreClock>,
         revisions: &Arc<RevisionSequence>,
+        key_locks: &Arc<KeyLocks>,
         config: &PostgresConfig,
     ) -> Self {
         Self {
             pool: Arc::clone(pool),
             revisions: Arc::clone(revisions),
+            key_locks: Arc::clone(key_locks),
             snapshot_reader: SnapshotReader::new(
                 pool,
                 clock,
@@ -186,14 +212,18 @@ impl GroupWriter {
         still_writable
     }
 
-    /// Makes one attempt to write a group. Returns the decision for each batch.
+    /// Makes one attempt to write a group. Returns the decision for each batch that is
+    /// still in the group.
     async fn attempt(
         &self,
-        group: &[GroupedBatch],
+        group: &mut Vec<GroupedBatch>,
         lock_mode: LockMode,
     ) -> Result<Vec<BatchDecision>, AttemptFailure> {
-        let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
-        let (pooled, snapshot) = self.snapshot_reader.read(&batches, lock_mode).await?;
+        let (mut pooled, snapshot) =
+            self.snapshot_reader.read(&batches_of(group), lock_mode).await?;
+        if snapshot.has_key_locks {
+            Box::pin(self.return_locked_batches(&mut pooled, group)).await?;
+        }
 
         // Reading the snapshot took time and may have reached a new server. The next attempt drops
         // the batches that may no longer be written.
@@ -204,6 +234,7 @@ impl GroupWriter {
             return Err(AttemptFailure::Retryable(too_late()));
         }
 
+        let batches = batches_of(group);
         let item_count: usize = batches.iter().map(|batch| batch.items().len()).sum();
         let is_long = item_count >= long_work::ITEMS_MIN;
         let plan =
@@ -225,6 +256,35 @@ impl GroupWriter {
         }
         Ok(plan.outcomes)
     }
+
+    /// Removes the batches whose keys another node has locked. They wait outside the queue, so that
+    /// they hold up neither the rest of their group nor later groups.
+    async fn return_locked_batches(
+        &self,
+        pooled: &mut PooledConnection,
+        group: &mut Vec<GroupedBatch>,
+    ) -> Result<(), AttemptFailure> {
+        if !group.iter().any(|pending| self.may_wait_for_locks(pending)) {
+            return Ok(());
+        }
+
+        let held = HeldLocks::query(pooled).await?;
+        for pending in std::mem::take(group) {
+            match held.on_keys_of(&pending.batch) {
+                Some(locks) if self.may_wait_for_locks(&pending) => pending.return_to_caller(locks),
+                _ => group.push(pending),
+            }
+        }
+        Ok(())
+    }
+
+    fn may_wait_for_locks(&self, pending: &GroupedBatch) -> bool {
+        !pending.has_waited_for_locks && !self.key_locks.is_holder(&pending.batch)
+    }
+}
+
+fn batches_of(group: &[GroupedBatch]) -> Vec<&WriteBatch> {
+    group.iter().map(|pending| &*pending.batch).collect()
 }
 
 enum GroupOutcome {

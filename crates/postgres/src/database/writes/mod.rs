@@ -19,7 +19,8 @@
 //!
 //! If fewer rows are written than were sent, another writer committed first and the group is
 //! evaluated again. If a batch is the only one in its group and still conflicts several times, it
-//! locks its rows before it reads them.
+//! locks its rows before it reads them. A batch first waits if another node has locked one of its keys
+//! for a transaction (`key_locks.rs`).
 //!
 //! A restore bypasses the queue, and locks the whole table instead (`restore.rs`).
 //!
@@ -53,6 +54,7 @@ mod commit;
 mod dispatcher;
 pub(super) mod group;
 mod holds;
+pub(super) mod key_locks;
 mod parameters;
 mod patched_values;
 mod plan;

@@ -27,7 +27,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     claim::{WithdrawOnDrop, WriteClaim},
     dispatcher::GroupDispatcher,
-    group::{BatchResult, GroupWriter, GroupedBatch},
+    group::{BatchReply, BatchResult, GroupWriter, GroupedBatch},
+    key_locks::KeyLocks,
     scheduler::QueuedWrite,
 };
 use crate::{
@@ -56,6 +57,7 @@ pub(crate) struct WriteQueue {
     batches: mpsc::UnboundedSender<QueuedBatch>,
     /// One permit for each batch that may be queued.
     permits: Arc<Semaphore>,
+    key_locks: Arc<KeyLocks>,
     is_stopping: AtomicBool,
     /// Makes the callers withdraw their queued batches.
     rejecting: CancellationToken,
@@ -68,7 +70,12 @@ pub(crate) struct WriteQueue {
 }
 
 impl WriteQueue {
-    pub(crate) fn start(writer: GroupWriter, pool: &ConnectionPool, write_max: Duration) -> Self {
+    pub(crate) fn start(
+        writer: GroupWriter,
+        pool: &ConnectionPool,
+        key_locks: &Arc<KeyLocks>,
+        write_max: Duration,
+    ) -> Self {
         let (batches, received) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
@@ -78,6 +85,7 @@ impl WriteQueue {
         Self {
             batches,
             permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
+            key_locks: Arc::clone(key_locks),
             is_stopping: AtomicBool::new(false),
             rejecting: CancellationToken::new(),
             stop: Mutex::new(Some(stop)),
@@ -92,8 +100,33 @@ impl WriteQueue {
     pub(crate) async fn submit(
         &self,
         batch: Arc<WriteBatch>,
-        guard: Option<Box<dyn CacheWriteGuard>>,
+        mut guard: Option<Box<dyn CacheWriteGuard>>,
     ) -> BatchResult {
+        let deadline = BootInstant::now().after(self.write_max);
+        let mut has_waited_for_locks = false;
+
+        loop {
+            let (reply, receiver) = oneshot::channel();
+            let batch = Arc::clone(&batch);
+            let write = GroupedBatch { batch, reply, deadline, guard, has_waited_for_locks };
+
+            match self.queue_and_wait(write, receiver).await? {
+                BatchReply::Finished(result) => return result,
+                BatchReply::Locked { locks, guard: returned_guard } => {
+                    let released = Box::pin(self.key_locks.wait_for_release(&locks));
+                    self.rejecting.run_until_cancelled(released).await;
+                    guard = returned_guard;
+                    has_waited_for_locks = true;
+                }
+            }
+        }
+    }
+
+    async fn queue_and_wait(
+        &self,
+        write: GroupedBatch,
+        receiver: oneshot::Receiver<BatchReply>,
+    ) -> Result<BatchReply, StoreError> {
         if self.is_stopping() {
             return Err(RejectionReason::ShuttingDown.into());
         }
@@ -103,18 +136,7 @@ impl WriteQueue {
             .map_err(|_| RejectionReason::WriteQueueFull)?;
 
         let claim = Arc::new(WriteClaim::default());
-        let (reply, receiver) = oneshot::channel();
-        let pending = QueuedBatch {
-            write: GroupedBatch {
-                batch,
-                reply,
-                deadline: BootInstant::now().after(self.write_max),
-                guard,
-            },
-            claim: Arc::clone(&claim),
-            _permit: permit,
-        };
-
+        let pending = QueuedBatch { write, claim: Arc::clone(&claim), _permit: permit };
         self.batches.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
 
@@ -156,14 +178,14 @@ impl WriteQueue {
 /// Waits for a batch's result. After `queue_wait` or at shutdown, the batch is withdrawn. If a
 /// group has already claimed the batch, it may still commit, so the wait continues.
 async fn wait(
-    mut receiver: oneshot::Receiver<BatchResult>,
+    mut receiver: oneshot::Receiver<BatchReply>,
     claim: &WriteClaim,
     queue_wait: Duration,
     rejecting: &CancellationToken,
-) -> BatchResult {
+) -> Result<BatchReply, StoreError> {
     let reason = tokio::select! {
         biased;
-        result = &mut receiver => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
+        result = &mut receiver => return result.map_err(|_| channel_closed_error(claim)),
         () = sleep(queue_wait) => RejectionReason::WriteQueueTimeout,
         () = rejecting.cancelled() => RejectionReason::ShuttingDown,
     };
@@ -173,7 +195,7 @@ async fn wait(
     }
 
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
-        Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
+        Ok(result) => result.map_err(|_| channel_closed_error(claim)),
         Err(_) => Err(RejectionReason::DatabaseUnavailable
             .outcome_unknown("the database did not respond in time")),
     }

@@ -34,6 +34,8 @@ use crate::database::{
 
 /// The column of `allocate_revisions.sql` that contains the new revisions.
 const ALLOCATED_REVISIONS: usize = 4;
+/// The column that says whether a node may hold a key lock.
+const HAS_KEY_LOCKS: usize = 5;
 
 /// The locks that a group acquires before it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,6 +138,7 @@ impl SnapshotReader {
             revisions,
             server,
             latest_arrival: database_micros.saturating_add(micros(self.arrival_max)),
+            has_key_locks: rows::column(allocation, HAS_KEY_LOCKS)?,
         })
     }
 
@@ -233,16 +236,17 @@ impl<'a> SnapshotRequest<'a> {
         lock_mode: LockMode,
     ) -> Result<SnapshotResponse, Error> {
         let statements = &*connection.statements;
-        let read_headers = statements.headers.for_keys(self.keys.len());
         let keys: [&(dyn ToSql + Sync); 1] = [&self.keys];
-        let revision_count: [&(dyn ToSql + Sync); 1] = [&self.revision_count];
+        // A group that has locked its rows must not wait for anything else.
+        let checks_key_locks = lock_mode == LockMode::Optimistic;
+        let allocation: [&(dyn ToSql + Sync); 2] = [&self.revision_count, &checks_key_locks];
 
         let ((), headers, records, allocation) = tokio::try_join!(
             biased;
             self.acquire_locks(connection, lock_mode),
-            connection.query(&read_headers, &keys),
+            connection.query(&statements.headers, &keys),
             self.read_records(connection),
-            connection.query_one(&statements.allocate_revisions, &revision_count)
+            connection.query_one(&statements.allocate_revisions, &allocation)
         )?;
         Ok(SnapshotResponse { headers, records, allocation })
     }
@@ -276,8 +280,7 @@ impl<'a> SnapshotRequest<'a> {
 async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
     let statements = &connection.statements;
     if !connection.is_distributed {
-        let lock = statements.lock_rows.for_keys(keys.len());
-        return connection.execute(&lock, &[&keys]).await.map(drop);
+        return connection.execute(&statements.lock_rows, &[&keys]).await.map(drop);
     }
 
     // One statement can only lock rows in a single shard.

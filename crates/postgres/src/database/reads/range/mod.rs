@@ -136,7 +136,7 @@ impl RangeReader {
         let mut pooled = self.pool.get().await?;
         // There is no transaction, but this cancels the statement if the request is dropped.
         pooled.mark_in_transaction();
-        let result = with_response_timeout(query.send(&pooled, values)).await;
+        let result = with_response_timeout(query.send_alone(&pooled, values)).await;
         pooled.mark_finished();
         let rows = pooled.check_result(result)?;
         drop(pooled);

@@ -1,4 +1,4 @@
-//! Defines `PageQuery`, the statement that returns the next rows of a key range .
+//! Defines `PageQuery`, the statement that returns the next rows of a key range.
 
 use std::time::Duration;
 
@@ -41,6 +41,16 @@ impl<'a> PageQuery<'a> {
         self.row_limit
     }
 
+    /// Runs the query outside a transaction.
+    pub(super) async fn send_alone(
+        &self,
+        pooled: &PooledConnection,
+        values: InlineValues,
+    ) -> Result<Vec<Row>, Error> {
+        pooled.with_session_settings(TransactionKind::Snapshot, self.send(pooled, values)).await
+    }
+
+    /// Runs the query in a transaction that has begun.
     pub(super) async fn send(
         &self,
         pooled: &PooledConnection,
@@ -70,15 +80,7 @@ impl<'a> PageQuery<'a> {
         &self,
         pooled: &PooledConnection,
     ) -> Result<Vec<Row>, Error> {
-        // Citus shards do not share a snapshot even within a transaction, so do not start one.
-        let begin = async {
-            if pooled.is_distributed {
-                Ok(())
-            } else {
-                pooled.begin_transaction(TransactionKind::Snapshot).await
-            }
-        };
-
+        let begin = pooled.begin_transaction(TransactionKind::Snapshot);
         let (begun, rows) = tokio::join!(biased; begin, self.send(pooled, InlineValues::None));
         begun?;
         rows

@@ -16,7 +16,7 @@ use crate::database::{
     rows,
 };
 
-/// Reads the values and commits the transaction, if there is one.
+/// Reads the values and commits the transaction.
 pub(super) async fn read_values_and_commit(
     mut pooled: PooledConnection,
     entries: &mut [Entry],
@@ -34,7 +34,8 @@ pub(super) async fn read_values_and_commit(
             }
             query_values(&pooled, &names, &revisions).await
         };
-        let (values, committed) = tokio::join!(biased; values, commit_snapshot(&pooled));
+        let commit = pooled.client.batch_execute("COMMIT");
+        let (values, committed) = tokio::join!(biased; values, commit);
         committed?;
         values
     })
@@ -62,14 +63,6 @@ async fn query_values(
     } else {
         pooled.query(&pooled.statements.page_values, &[&keys]).await
     }
-}
-
-/// Ends the transaction in which the page was read. A distributed table is read without one.
-async fn commit_snapshot(pooled: &PooledConnection) -> Result<(), tokio_postgres::Error> {
-    if pooled.is_distributed {
-        return Ok(());
-    }
-    pooled.client.batch_execute("COMMIT").await
 }
 
 fn add_values(entries: &mut [Entry], rows: &[Row], is_distributed: bool) -> Result<(), QueryError> {

@@ -32,6 +32,8 @@ pub(super) struct GroupSnapshot {
     /// The latest time at which a write based on this snapshot may reach the database, in
     /// microseconds on the database's clock.
     pub(super) latest_arrival: i64,
+    /// Whether some node may have held a key lock.
+    pub(super) has_key_locks: bool,
 }
 
 pub(super) struct FinalRecord<'a> {

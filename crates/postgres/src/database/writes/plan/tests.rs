@@ -53,6 +53,7 @@ fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> GroupSnapshot {
         revisions,
         server: 1,
         latest_arrival: 0,
+        has_key_locks: false,
     }
 }
 
