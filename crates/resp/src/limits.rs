@@ -283,3 +283,6 @@ pub(crate) const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FEED_CATCH_UP_WAIT: Duration = Duration::from_millis(20);
 /// How long a connection in a blocking command waits for its client to read an invalidation.
 pub(crate) const BLOCKED_INVALIDATION_WAIT: Duration = Duration::from_secs(1);
+/// The size of the side effects that a run on guesses may postpone. A script with more of them runs
+/// without guesses in the end.
+pub(crate) const POSTPONED_EFFECTS_BYTES_MAX: usize = 1 << 20;

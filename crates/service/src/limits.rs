@@ -85,6 +85,16 @@ pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
 
+/// The number of keys that a transaction may guess in each of its runs. After that many runs, it
+/// stops guessing. The numbers start low, because a script that searches for an existing key uses up
+/// all of its guesses.
+pub(crate) const GUESSES_MAX: [usize; 3] = [64, 1_024, 16_384];
+/// A transaction also stops guessing if a discarded run has taken this fraction of
+/// `TimeLimits::transaction`, because it holds its locks during all of its runs.
+pub(crate) const SLOW_GUESSED_RUN_DIVISOR: u32 = 5;
+/// The total size of the large values that are read together after wrong guesses.
+pub(crate) const GUESSED_VALUE_BYTES_MAX: u64 = 4 << 20;
+
 /// The size at which a page of a collection splits. A page of this size is small enough for
 /// PostgreSQL to store it in the table row instead of out of line (TOAST).
 pub(crate) const COLLECTION_PAGE_BYTES_DEFAULT: usize = 1_800;

@@ -15,15 +15,13 @@ use crate::{
 /// into at most one character.
 const SHORT_NAME_BYTES_MAX: usize = redis_names::KEPT_CHARS;
 
+/// Completed once `warn_if_in_other_database` has logged its warning.
+static WARNED: Once = Once::new();
+
 /// Warns once about a name such as `db1:x` in database 0, which is stored as the key `x` of
 /// database 1.
 #[cold]
-fn warn_if_in_other_database(name: &[u8]) {
-    static WARNED: Once = Once::new();
-    if WARNED.is_completed() {
-        return;
-    }
-
+pub(crate) fn warn_if_in_other_database(name: &[u8]) {
     let beginning = String::from_utf8_lossy(name.get(.."db15:".len()).unwrap_or(name));
     if let (database @ 1.., _) = redis_names::split_database(&beginning) {
         WARNED.call_once(|| {
@@ -85,15 +83,25 @@ impl DatabaseNumber {
         Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
-    /// Must be called for each name that a command may write. Returns the name if it must be stored
+    /// Must be called for each name that is written outside a transaction. Returns the name if it must be stored
     /// with its key, and warns if the key belongs to another database.
     #[inline]
     pub(crate) fn name_for_write(self, name: &[u8]) -> Option<LongName> {
-        let may_have_database_prefix = matches!(name, [b'd', b'b', b'1'..=b'9', ..]);
-        if self.0 == 0 && may_have_database_prefix {
+        if self.needs_prefix_check(name) {
             warn_if_in_other_database(name);
         }
+        self.long_name(name)
+    }
 
+    /// Returns whether a written name must be passed to [`warn_if_in_other_database`].
+    #[inline]
+    pub(crate) fn needs_prefix_check(self, name: &[u8]) -> bool {
+        self.0 == 0 && matches!(name, [b'd', b'b', b'1'..=b'9', ..]) && !WARNED.is_completed()
+    }
+
+    /// Returns a name if it must be stored with its key.
+    #[inline]
+    pub(crate) fn long_name(self, name: &[u8]) -> Option<LongName> {
         if name.len() <= SHORT_NAME_BYTES_MAX {
             return None;
         }

@@ -32,8 +32,9 @@ use crate::{
     error::{ABANDONED, CommandError},
     handler::{
         command::{CommandContext, CommandResult},
-        properties::CommandFlag,
+        properties::{CommandFlag, CommandKind},
         run_state::{CommandOrigin, NodeUse, RemovalBatch, RunState},
+        side_effects::PostponedEffects,
     },
     limits::{PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS},
     node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
@@ -64,12 +65,13 @@ struct PreparedCommit {
     client: Arc<ClientSettings>,
     counted: CountedReceivers,
     has_flushed: bool,
+    postponed: PostponedEffects,
 }
 
 /// The outcome of operations whose changes are undone.
 type Rollback = TransactionOutcome;
 
-type ViewResult = Result<PreparedCommit, Rollback>;
+type ViewResult = Result<PreparedCommit, Box<(Rollback, PostponedEffects)>>;
 
 impl TransactionPlan {
     pub(super) fn new(operations: Operations, retries: u32) -> Self {
@@ -129,24 +131,34 @@ impl TransactionPlan {
         };
 
         let last_attempt = match result {
-            Ok(Some(last_attempt)) => last_attempt,
+            Ok(Some(last_attempt)) => last_attempt.map_err(|rollback| *rollback),
             Ok(None) => return NotApplied(Obstacle::Conflict),
-            Err(error) => Err(error.into()),
+            Err(error) => Err((error.into(), PostponedEffects::default())),
         };
         match last_attempt {
             // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers
             // cannot finish unsubscribing. The transaction's messages are in the log by now.
-            Ok(PreparedCommit { outcome, client: new_client, counted: _counted, has_flushed }) => {
+            Ok(PreparedCommit {
+                outcome,
+                client: new_client,
+                counted: _counted,
+                has_flushed,
+                postponed,
+            }) => {
+                postponed.apply(node);
                 if has_flushed {
                     node.tracker.table.lock().invalidate_everything();
                 }
                 *client = new_client;
                 outcome
             }
-            Err(Failed(error)) if is_pipeline && error.is_too_large_to_read() => {
+            Err((Failed(error), _)) if is_pipeline && error.is_too_large_to_read() => {
                 NotApplied(Obstacle::LargeValues)
             }
-            Err(outcome) => outcome,
+            Err((outcome, postponed)) => {
+                postponed.apply(node);
+                outcome
+            }
         }
     }
 
@@ -156,11 +168,13 @@ impl TransactionPlan {
         let mut steps = 0;
         let mut may_block = false;
         let mut calls_functions = false;
+        let mut runs_scripts = false;
         for operation in self.operations.iter() {
             for call in operation.calls() {
                 steps += call.steps();
                 may_block |= call.may_block();
                 calls_functions |= call.spec.has(CommandFlag::CallsFunction);
+                runs_scripts |= call.spec.kind == CommandKind::Script;
             }
         }
 
@@ -170,6 +184,7 @@ impl TransactionPlan {
             steps,
             may_block,
             calls_functions,
+            runs_scripts,
             retries: self.retries,
             is_divisible: self.is_divisible(),
             is_pipeline: self.operations.len() > 1,
@@ -212,12 +227,16 @@ impl TransactionPlan {
             state: &mut state,
             deadline: &deadline,
         };
-        let outcome = self.prepare_commit(&mut context, end)?;
+        let outcome = match self.prepare_commit(&mut context, end) {
+            Ok(outcome) => outcome,
+            Err(rollback) => return Err(Box::new((rollback, state.postponed))),
+        };
         Ok(PreparedCommit {
             outcome,
             client,
             counted: state.counted,
             has_flushed: state.effects.has_flushed(),
+            postponed: state.postponed,
         })
     }
 

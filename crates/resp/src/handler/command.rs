@@ -16,6 +16,7 @@ use crate::{
     handler::{
         properties::{CommandFlag, CommandKind, CommandOptions, KeyPositions},
         run_state::RunState,
+        side_effects::SideEffect,
         table::CommandTable,
     },
     node::{client::ClientSettings, state::RespNode},
@@ -85,8 +86,21 @@ impl CommandContext<'_> {
         database: DatabaseNumber,
         name: &[u8],
     ) -> Result<(), CommandError> {
-        if let Some(name) = database.name_for_write(name) {
+        if database.needs_prefix_check(name) {
+            self.cause(SideEffect::CheckDatabaseOf(Bytes::copy_from_slice(name)))?;
+        }
+        if let Some(name) = database.long_name(name) {
             self.view.keep_name(name)?;
+        }
+        Ok(())
+    }
+
+    /// Applies an effect outside the view, or postpones it if this run may be discarded.
+    pub(crate) fn cause(&mut self, effect: SideEffect) -> Result<(), CommandError> {
+        if !self.view.may_guess() {
+            effect.apply(self.node);
+        } else if !self.state.postponed.try_add(effect) {
+            return Err(self.view.cut_run_short().into());
         }
         Ok(())
     }

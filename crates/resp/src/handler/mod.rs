@@ -6,6 +6,7 @@ pub(crate) mod command;
 mod key_names;
 pub(crate) mod properties;
 pub(crate) mod run_state;
+pub(crate) mod side_effects;
 mod spec;
 pub(crate) mod subcommands;
 pub(crate) mod table;

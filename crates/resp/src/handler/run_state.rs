@@ -2,6 +2,7 @@
 
 use kvstore_service::DeletionAudit;
 
+use super::side_effects::PostponedEffects;
 use crate::{
     data::hash::cache::HashCache,
     node::{channels::CountedReceivers, memory_meter::MemoryMeter},
@@ -20,6 +21,7 @@ pub(crate) struct RunState {
     pub(crate) node_use: NodeUse,
     pub(crate) operation: CurrentOperation,
     pub(crate) effects: Effects,
+    pub(crate) postponed: PostponedEffects,
 }
 
 /// The changes that the commands have made so far, beyond the writes that the view holds.

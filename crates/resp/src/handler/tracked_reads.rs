@@ -10,6 +10,7 @@ use crate::{
     handler::{
         command::{CommandContext, CommandSpec},
         properties::CommandFlag,
+        side_effects::SideEffect,
     },
     node::tracking::table::{KeyRead, Validity},
 };
@@ -38,7 +39,8 @@ impl CommandContext<'_> {
                     self.validity_of_read(spec, &key)?
                 };
                 let revision = self.view.stored_revision(&key);
-                self.node.tracker.table.lock().track(id, KeyRead { key, name, revision, validity });
+                let read = KeyRead { key, name: name.clone(), revision, validity };
+                self.cause(SideEffect::TrackRead(id, read))?;
             }
         }
         Ok(())

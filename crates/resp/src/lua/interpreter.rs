@@ -30,9 +30,10 @@ use super::{
     library_loader::LibraryLoader,
     loaded_scripts::LoadedScripts,
     quota::{ELEMENT_BYTES, ScriptQuota},
+    script_log::log_function,
 };
 use crate::{
-    error::{CommandError, TIMED_OUT, display_bytes},
+    error::{CommandError, TIMED_OUT},
     handler::command::CommandResult,
     limits::TABLE_DEPTH_MAX,
     node::redis_version::RedisVersion,
@@ -334,13 +335,6 @@ fn command_function(lua: &Lua) -> mlua::Result<Function> {
 fn sha1_function(lua: &Lua) -> mlua::Result<Function> {
     lua.create_function(|lua, text: LuaString| {
         ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
-    })
-}
-
-fn log_function(lua: &Lua) -> mlua::Result<Function> {
-    lua.create_function(|_, text: LuaString| {
-        tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
-        Ok(())
     })
 }
 

@@ -21,6 +21,7 @@ mod msgpack_decode;
 mod msgpack_encode;
 mod msgpack_values;
 mod quota;
+mod script_log;
 
 use std::cell::RefCell;
 
@@ -29,12 +30,14 @@ use bytes::Bytes;
 use self::{
     interpreter::{Interpreter, ScriptHost, ScriptInterruption},
     quota::ScriptQuota,
+    script_log::{hold_messages, take_messages},
 };
 use crate::{
     error::CommandError,
     handler::{
         command::{CommandContext, CommandResult, CommandSpec},
         properties::CommandKind,
+        side_effects::SideEffect,
     },
     limits::SCRIPT_HEAPS_BYTES,
     node::redis_version::RedisVersion,
@@ -128,6 +131,10 @@ fn run_attempt(
     let is_on_thread = context.view.is_on_thread();
     let quota = ScriptQuota { deadline: context.deadline.at, heap_bytes, is_on_thread };
 
+    if context.view.may_guess() {
+        hold_messages(&interpreter.lua);
+    }
+
     let result = context.atomically(|context| {
         let call = &mut |arguments: &[Bytes]| {
             // The reply to the previous command has already been copied to the script's heap.
@@ -161,6 +168,10 @@ fn run_attempt(
     if context.client.database != database {
         context.settings_mut().database = database;
     }
+
+    for text in take_messages(&interpreter.lua) {
+        context.cause(SideEffect::LogScriptMessage(text)).map_err(ScriptInterruption::Failed)?;
+    }
     result
 }
 
@@ -173,10 +184,10 @@ fn call_command(
     let (name, rest) = arguments.split_first().ok_or(CommandError::text(
         "ERR Please specify at least one argument for this redis lib call",
     ))?;
-    let (_, spec) = context.table.find(name).ok_or_else(|| {
-        context.node.unsupported.log(&[name]);
-        CommandError::text("ERR Unknown Redis command called from script")
-    })?;
+    let Some((_, spec)) = context.table.find(name) else {
+        context.cause(SideEffect::LogUnsupportedCommand(name.clone()))?;
+        return Err(CommandError::text("ERR Unknown Redis command called from script"));
+    };
 
     check_arity(spec, rest)?;
     check_allowed(spec, access)?;

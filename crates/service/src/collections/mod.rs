@@ -96,8 +96,8 @@ pub(crate) use self::{
         shared_pages::{HeadState, SharedPages},
     },
     part_keys::{
-        AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,
-        is_staged_head, name_record_key, name_record_keys,
+        AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_index_entry,
+        is_part, is_staged_head, name_record_key, name_record_keys,
     },
     size::CollectionSize,
 };

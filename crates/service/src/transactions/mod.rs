@@ -13,7 +13,8 @@
 //! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a
 //!    cache miss on a declared key repeats nothing.
 //! 4. **Execute.** The closures run in order, and one that fails or is interrupted is rolled back.
-//!    The `SchedulingMode` of each `Transaction` says whether they need a thread.
+//!    The `SchedulingMode` of each `Transaction` says whether they need a thread. On a remote
+//!    store, scripts guess their undeclared keys, and one read verifies that (`view/guesses.rs`).
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
 //!    unchanged. Writes outside transactions, including the batches that followers forward, first
 //!    wait for the locks at the write gate (`state.rs`). A conflict therefore needs a write that
@@ -30,7 +31,7 @@
 //! | `NeedsThread` | On an async worker, the transaction needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its group used up its own before the transaction began. | Requeue for a thread, where reads may block. |
 //! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several transactions on a thread. | Requeue for a thread. If it was on one, requeue as a single transaction, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The transaction used an undeclared key that is locked. | Declare that key, and requeue. |
-//! | `Invalidated` | Another transaction's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
+//! | `Invalidated` | A guess was wrong, another transaction's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
 //! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread or would turn a small transaction into a bulk write. | Separate. |
 //! | `Overdue` | The transaction has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
 //! | `Failed` | The transaction's own read failed on a thread. | Fail. |
@@ -45,7 +46,8 @@
 //!
 //! If a transaction gives up or fails, its caller chooses a fallback. A write that may have been
 //! applied is never repeated. A transaction that must run on a follower borrows the leader's locks
-//! after a conflict (`leader_locks.rs`).
+//! after a conflict (`leader_locks.rs`), and one on PostgreSQL locks its keys in the database
+//! (`group/store_lock.rs`).
 
 #[cfg(test)]
 mod busy_key_tests;

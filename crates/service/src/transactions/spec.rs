@@ -48,6 +48,9 @@ pub struct TransactionSpec {
     /// Whether the transaction calls Redis functions. The digest of their libraries is then read
     /// together with the keys, but it is not locked.
     pub calls_functions: bool,
+    /// Whether the transaction runs scripts, whose undeclared keys are worth guessing. See
+    /// `TransactionView::may_guess`, which concerns all transactions that share a view with it.
+    pub runs_scripts: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
     /// Whether the transaction has several unrelated writes, of which a nearly full disk might
@@ -70,6 +73,7 @@ impl TransactionSpec {
             steps: 1,
             may_block: true,
             calls_functions: false,
+            runs_scripts: false,
             retries: u32::MAX,
             is_divisible: false,
             is_pipeline: false,

@@ -7,7 +7,7 @@
 //! - Its time limit covers one execution, so that it cannot delay others. After that limit, it is
 //!   `TooSlow`, and starts again on a blocking thread or in a separate group.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use foldhash::HashSet;
 use kvstore_storage::{RejectionReason, TimeLimits};
@@ -19,7 +19,10 @@ use super::{
     spec::{ReadRequirement, TransactionSpec},
     view::{Interruption, KeyUsage, TransactionView},
 };
-use crate::{ServiceError, limits::INLINE_TIME_STEPS};
+use crate::{
+    ServiceError,
+    limits::{GUESSES_MAX, INLINE_TIME_STEPS},
+};
 
 pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
 
@@ -30,6 +33,9 @@ pub(super) struct Transaction<W: ?Sized> {
     id: u64,
     spec: TransactionSpec,
     state: RetryState,
+    /// The number of runs on wrong guesses since the last conflict, or `None` if the transaction has
+    /// stopped guessing.
+    wrong_runs: Option<usize>,
     /// The reads and writes of the latest execution.
     usage: KeyUsage,
     /// Set if the attempt has ended earlier for this transaction than for its group.
@@ -102,8 +108,9 @@ pub(super) enum AttemptOutcome {
     Committed,
     /// A key that the group read has changed.
     Conflict,
-    /// The transaction must run again, for one of two reasons:
+    /// The transaction must run again, for one of three reasons:
     ///
+    /// - The group has run on a wrong guess.
     /// - Another transaction has left the group, but the batch contained that transaction's writes.
     /// - The group read without waiting for this node to catch up with the cluster. Only a commit
     ///   can validate such reads, but the group has nothing to write.
@@ -154,6 +161,7 @@ impl<W> Transaction<W> {
                 has_written: false,
             },
             spec,
+            wrong_runs: Some(0),
             usage: KeyUsage::default(),
             own_outcome: None,
             lock_owner: None,
@@ -235,7 +243,15 @@ impl Transaction<dyn TransactionWork> {
         self.state.has_written = self.usage.writes > 0;
 
         if result.is_err() {
-            return outcome_after_rollback(view, time_limit);
+            let outcome = outcome_after_rollback(view, time_limit);
+            // A wrong guess may have sent the script into an endless loop.
+            if matches!(outcome, Some(AttemptOutcome::TooSlow))
+                && view.is_on_thread()
+                && view.has_guessed()
+            {
+                self.wrong_runs = None;
+            }
+            return outcome;
         }
         // A transaction that has only read one stored entry has nothing to validate, so it ends now.
         view.try_detach_single_read(&self.usage).then_some(AttemptOutcome::Committed)
@@ -260,6 +276,32 @@ impl Transaction<dyn TransactionWork> {
         Some(now + view.time_limits().inline * factor)
     }
 
+    /// Returns how many keys the transaction may guess in its next run.
+    pub(super) fn guesses_max(&self) -> usize {
+        self.wrong_runs.and_then(|runs| GUESSES_MAX.get(runs)).copied().unwrap_or(0)
+    }
+
+    /// Forgets the result of a run on wrong guesses.
+    pub(super) fn discard_run(&mut self) {
+        self.wrong_runs = self.wrong_runs.map(|runs| runs + 1);
+        if !self.leaves_without_result() {
+            self.own_outcome = None;
+        }
+    }
+
+    /// Makes all further runs read instead of guessing. The time that the guesses have cost does not
+    /// count against the deadline, so that they cannot make the transaction fail.
+    pub(super) fn stop_guessing(&mut self, lost_time: Duration) {
+        self.wrong_runs = None;
+        self.spec.deadline = self.spec.deadline.map(|deadline| deadline + lost_time);
+    }
+
+    /// Returns whether the transaction leaves its group for a reason that says nothing about the data.
+    pub(super) const fn leaves_without_result(&self) -> bool {
+        use AttemptOutcome::{NeedsThread, Overdue, TooSlow};
+        matches!(self.own_outcome, Some(NeedsThread | TooSlow | Overdue))
+    }
+
     /// Returns whether the latest execution has used no key that the transaction has not locked.
     pub(super) fn used_only_declared_keys(&self) -> bool {
         // A quick transaction may not use undeclared keys, so it needs no check.
@@ -280,6 +322,9 @@ impl Transaction<dyn TransactionWork> {
         if self.usage.has_read && self.usage.keys.iter().any(|key| changed_keys.contains(key)) {
             self.state.conflicts += 1;
         }
+
+        // The next attempt knows no entries, so it needs all of its runs again.
+        self.wrong_runs = self.wrong_runs.and(Some(0));
     }
 
     pub(super) const fn has_conflicting_write(&self) -> bool {
@@ -349,6 +394,7 @@ fn outcome_after_rollback(
     match view.take_interruption() {
         Some(Interruption::NeedsThread) => Some(AttemptOutcome::NeedsThread),
         Some(Interruption::ReadFailed(error)) => Some(AttemptOutcome::Failed(error)),
+        Some(Interruption::CutShort) => Some(AttemptOutcome::Invalidated),
         None if time_limit.is_some_and(|limit| Instant::now() >= limit) => {
             Some(AttemptOutcome::TooSlow)
         }

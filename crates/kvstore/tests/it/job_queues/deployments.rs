@@ -3,8 +3,10 @@
 
 use std::process::{Command, Output};
 
+use kvstore_testkit::Proxy;
+
 use crate::support::{
-    backend::Backend,
+    backend::{Backend, TestDatabase},
     cluster_nodes::TestCluster,
     resp_client::port,
     running::{ServerProcess, eventually, expect_exit, run, text},
@@ -18,6 +20,15 @@ pub(super) fn on_single_node(scenario: fn(&[String]) -> Output) {
 
 pub(super) fn on_postgres(scenario: fn(&[String]) -> Output) {
     on_backend(Backend::Postgres, scenario);
+}
+
+/// The scenario's connections alternate between the nodes.
+pub(super) fn on_two_postgres_nodes(scenario: fn(&[String]) -> Output) {
+    let database = TestDatabase::create();
+    let [first, second] = [(); 2].map(|()| database.start_node(&LISTEN));
+    let balancer = Proxy::start(port(&first)).expect("a proxy");
+    balancer.alternate_with(port(&second));
+    expect_exit(&scenario(&[format!("redis://127.0.0.1:{}", balancer.port())]), 0);
 }
 
 /// The first URL belongs to a follower.

@@ -46,6 +46,12 @@ macro_rules! scenarios {
             fn runs_on_postgres() {
                 deployments::on_postgres(scenario);
             }
+
+            #[test]
+            #[ignore = "run by make test-queues"]
+            fn runs_on_two_postgres_nodes() {
+                deployments::on_two_postgres_nodes(scenario);
+            }
         })+
     };
 }

@@ -1,5 +1,6 @@
 //! Servers that store their data in PostgreSQL, with and without the Redis cache.
 
+mod busy_keys;
 mod cache;
 mod changes;
 mod citus;
@@ -7,6 +8,7 @@ mod clock;
 mod doctor;
 mod early_evictions;
 pub(crate) mod field_ttl_gate;
+mod guesses;
 mod neighbors;
 mod nodes;
 mod operation;

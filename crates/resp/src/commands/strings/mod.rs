@@ -22,6 +22,7 @@ use crate::{
     handler::{
         arguments::{keyword, pairs, split},
         command::{CommandContext, CommandResult},
+        side_effects::SideEffect,
     },
     protocol::reply::Reply,
 };
@@ -41,17 +42,22 @@ pub(super) fn value(
 pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], options) = split(arguments)?;
     let parsed = SetOptions::parse("set", options);
-    let options = parsed.inspect_err(|_| log_newer_option(context, options))?;
+    if parsed.is_err() {
+        log_newer_option(context, options)?;
+    }
+    let options = parsed?;
     store(context, "set", name, bytes, &options)
 }
 
 /// Logs a condition that `SET` has in Redis 8 or Valkey. Other unknown words may be values.
 #[cold]
-fn log_newer_option(context: &CommandContext<'_>, options: &[Bytes]) {
+fn log_newer_option(
+    context: &mut CommandContext<'_>,
+    options: &[Bytes],
+) -> Result<(), CommandError> {
     let is_newer = |word: &&Bytes| matches!(&*keyword(word), "ifeq" | "ifne" | "ifdeq" | "ifdne");
-    if let Some(option) = options.iter().find(is_newer) {
-        context.node.unsupported.log_option("SET", option);
-    }
+    let Some(option) = options.iter().find(is_newer) else { return Ok(()) };
+    context.cause(SideEffect::LogUnsupportedOption("SET", option.clone()))
 }
 
 /// Stores a value according to the options, and returns the reply of `SET`.

@@ -194,7 +194,12 @@ impl<'a> Follower<'a> {
                 if let Ok(key) = database.key(name) {
                     table.track(
                         id,
-                        KeyRead { key, name, revision: None, validity: Validity::Unknown },
+                        KeyRead {
+                            key,
+                            name: name.clone(),
+                            revision: None,
+                            validity: Validity::Unknown,
+                        },
                     );
                 }
             }

@@ -41,9 +41,9 @@ pub(crate) struct TrackingTable {
 }
 
 /// A key that a command has read.
-pub(crate) struct KeyRead<'a> {
+pub(crate) struct KeyRead {
     pub(crate) key: Key,
-    pub(crate) name: &'a [u8],
+    pub(crate) name: Bytes,
     /// The revision of the stored entry, if there is one.
     pub(crate) revision: Option<Revision>,
     pub(crate) validity: Validity,
@@ -136,17 +136,18 @@ impl TrackingTable {
     }
 
     /// Tracks a key that a connection has read, or invalidates it if its changes could be missed.
-    pub(crate) fn track(&mut self, id: TrackerId, read: KeyRead<'_>) {
+    pub(crate) fn track(&mut self, id: TrackerId, read: KeyRead) {
         let KeyRead { key, name, revision, validity } = read;
         let Some(client) = self.clients.get(&id) else { return };
         let prefixes = client.options.prefixes();
-        if prefixes.is_some_and(|prefixes| prefixes.matching(name).is_none()) {
+        if prefixes.is_some_and(|prefixes| prefixes.matching(&name).is_none()) {
             return;
         }
 
         // A broadcast may not use the name under which the client has read the key.
-        let gets_broadcast = prefixes.is_some() && is_own_name(&key, name);
-        let reader = Reader { id, name: Bytes::copy_from_slice(name), revision, gets_broadcast };
+        let gets_broadcast = prefixes.is_some() && is_own_name(&key, &name);
+        // A copy keeps the table from holding the connection's whole input buffer.
+        let reader = Reader { id, name: Bytes::copy_from_slice(&name), revision, gets_broadcast };
         let has_missed_change = !gets_broadcast
             && self.recent_changes.may_have_changed(&key, revision, client.changes_before_reads);
 

@@ -44,6 +44,11 @@ pub(crate) fn is_part(key: &str) -> bool {
     key.starts_with(PREFIX)
 }
 
+/// Returns whether a key is that of a member's index entry.
+pub(crate) fn is_index_entry(key: &str) -> bool {
+    key.strip_prefix(PREFIX).is_some_and(|name| name.starts_with('t') && name.contains(':'))
+}
+
 /// The random ID of a tree. It is never reused, even if a key gets a new collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TreeId(ArrayString<32>);

@@ -31,7 +31,7 @@ pub(super) enum MergeAttempt {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LockScope {
     ThisNode,
-    ThisNodeAndLeader,
+    AllNodes,
 }
 
 /// The values that the failed patches of a batch have met.
@@ -70,9 +70,14 @@ impl Service {
         let manager = TransactionManager::new(self.clone());
         let _locks = manager.lock_keys(failed_keys(batch, &conflicts)).await?;
         let mut _leader_locks = None;
-        if lock_scope == LockScope::ThisNodeAndLeader && self.is_follower() {
-            let keys = failed_keys(batch, &conflicts).collect();
-            _leader_locks = Some(LeaderLocks::acquire(&self.store, keys).await);
+        let mut _store_lock = None;
+        if lock_scope == LockScope::AllNodes {
+            let keys = failed_keys(batch, &conflicts);
+            if self.is_follower() {
+                _leader_locks = Some(LeaderLocks::acquire(&self.store, keys.collect()).await);
+            } else {
+                _store_lock = self.store.lock_keys(&Vec::from_iter(keys)).await;
+            }
         }
 
         let mut merged = MergedBatch { items: batch.items().to_vec(), documents: Vec::new() };

@@ -68,10 +68,11 @@ impl Service {
                 return Err(RejectionReason::Contention.into());
             }
 
-            // Local locks do not stop the clients of other nodes from changing the hash. On a
-            // follower, the next attempt therefore takes the leader's locks too. A follower merges
-            // by itself only if its leader has declined the merge, as older versions do.
-            lock_scope = LockScope::ThisNodeAndLeader;
+            // Local locks do not stop the clients of other nodes from changing the hash. The next
+            // attempt therefore also takes the database's locks, or on a follower the leader's. A
+            // follower merges by itself only if its leader has declined the merge, as older
+            // versions do.
+            lock_scope = LockScope::AllNodes;
             outcome = self.write(batch, class).await?;
         }
         Ok(outcome)

@@ -4,19 +4,23 @@
 
 use std::{sync::Arc, time::Instant};
 
-use foldhash::{HashSet, HashSetExt};
+use foldhash::HashSet;
 use kvstore_storage::{RejectionReason, SpaceClass};
-use kvstore_types::{Applied, Consistency, Key, Mutation, Projection, WriteBatch};
+use kvstore_types::{Applied, Consistency, Key, Mutation, WriteBatch};
 use tokio::runtime::Handle;
 
 use super::{
-    TransactionGroup, grouping::delays_smaller_transaction, handover::Handover,
+    TransactionGroup,
+    declared_keys::{declared_keys, declared_reads, keys_read_in_full},
+    grouping::delays_smaller_transaction,
+    guessing::{allow_guesses, verify_guesses},
+    handover::Handover,
     pipeline_reads::read_limited,
 };
 use crate::{
     Caller, ServiceError,
     admission::low_space::SpaceClaim,
-    collections::{CheckedPages, LIBRARIES_DIGEST_KEY},
+    collections::CheckedPages,
     service::BatchWriteOutcome,
     transactions::{
         concurrent_reads::read_concurrently,
@@ -24,7 +28,7 @@ use crate::{
         spec::ReadRequirement,
         threads::{ThreadPermit, ThreadPool, ThreadPools},
         transaction::{AttemptOutcome, BoxedTransaction, GroupKind, SchedulingMode},
-        view::{PendingCommit, ReadBarrier, TransactionView},
+        view::{EarlierReads, PendingCommit, ReadBarrier, TransactionView},
     },
 };
 
@@ -35,6 +39,8 @@ pub(super) enum ReadSource {
     Store,
     /// The entries against which a read-only attempt was validated. They cannot conflict again.
     Validation(Box<TransactionView>),
+    /// The entries that a run on wrong guesses has read.
+    DiscardedRun(Box<EarlierReads>),
     /// A snapshot, because another node can change a collection faster than this one reads it.
     Snapshot,
 }
@@ -65,10 +71,11 @@ impl TransactionGroup {
         }
 
         // The batch can contain values that were read, and it outlives the view.
-        let _memory = view.take_reservations();
+        let mut memory = view.take_reservations();
         self.prepare_for_paged_collections(&mut view);
+        let guessing_since = allow_guesses(&mut view, &self.transactions);
 
-        let changes =
+        let mut changes =
             match choose_pool(&self.service.transactions.threads, &view, &self.transactions) {
                 None => execute_all(view, &mut self.transactions),
                 // A combined group joins transactions that share no keys. A transaction must not
@@ -85,6 +92,16 @@ impl TransactionGroup {
                     self.execute_on_thread(thread, view).await?
                 }
             };
+
+        if let Some(run) = changes.guessed_run.take() {
+            let started = guessing_since.unwrap_or_else(Instant::now);
+            let verification =
+                verify_guesses(&self.service, run, started, &mut self.transactions, &mut memory);
+            if let Some(source) = Box::pin(verification).await {
+                self.source = source;
+                return Ok(AttemptOutcome::Invalidated);
+            }
+        }
 
         // An outcome normally applies to the whole group, but running the transactions can give a
         // transaction its own outcome. Such transactions take their next step now, before the
@@ -133,6 +150,12 @@ impl TransactionGroup {
             ReadSource::Store => {}
             // The previous attempt only read, and its validation has already loaded the keys.
             ReadSource::Validation(view) => return Ok(view),
+            ReadSource::DiscardedRun(reads) => {
+                let keys = declared_reads(&self.transactions);
+                let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
+                view.resume(*reads, keys.into_iter().map(|(key, _)| key));
+                return Ok(view);
+            }
             ReadSource::Snapshot => {
                 let reads = declared_reads(&self.transactions);
                 let keys: Vec<Key> = reads.iter().map(|(key, _)| (*key).clone()).collect();
@@ -196,10 +219,8 @@ impl TransactionGroup {
     /// Gives the view the pages of the previous commit. The transactions on paged collections move
     /// to a slower mode, because their work is not known in advance.
     fn prepare_for_paged_collections(&mut self, view: &mut TransactionView) {
-        if let Some(handover) = &mut self.handover
-            && let Some(pages) = handover.take_pages()
-        {
-            view.adopt_pages(&pages);
+        if let Some(pages) = self.handover.as_ref().and_then(Handover::pages) {
+            view.adopt_pages(pages);
         }
         if !view.has_paged_heads() {
             return;
@@ -290,6 +311,7 @@ impl TransactionGroup {
                 for transaction in &mut self.transactions {
                     transaction.count_conflict(&keys);
                 }
+                self.store_lock.record_conflict(keys, &self.transactions);
                 // A busy collection, or one of many keys, could change during every attempt.
                 if is_read_only && has_read_on_demand {
                     self.source = ReadSource::Snapshot;
@@ -396,44 +418,6 @@ impl TransactionGroup {
             self.transactions.iter().any(|transaction| transaction.has_own_outcome());
         if has_failed_transaction { Ok(Verdict::SomeTransactionsFailed) } else { Err(error) }
     }
-}
-
-/// Returns the distinct declared keys that must be read, each with a projection that satisfies all
-/// transactions. The keys whose values are needed come first, and the digest of the libraries comes
-/// last.
-pub(super) fn declared_reads(transactions: &[BoxedTransaction]) -> Vec<(&Key, Projection)> {
-    let count = transactions.iter().map(|transaction| transaction.spec().keys.len()).sum();
-    let mut reads = Vec::with_capacity(count);
-    let mut seen = HashSet::with_capacity(count);
-
-    // If one transaction needs a key's value and another only its header, the first pass adds the
-    // key.
-    for projection in [Projection::Full, Projection::Header] {
-        for (key, requirement) in declared_keys(transactions) {
-            if requirement.projection() == Some(projection) && seen.insert(key) {
-                reads.push((key, projection));
-            }
-        }
-    }
-
-    if transactions.iter().any(|transaction| transaction.spec().calls_functions) {
-        reads.push((&LIBRARIES_DIGEST_KEY, Projection::Full));
-    }
-    reads
-}
-
-fn declared_keys(
-    transactions: &[BoxedTransaction],
-) -> impl Iterator<Item = &(Key, ReadRequirement)> {
-    transactions.iter().flat_map(|transaction| &transaction.spec().keys)
-}
-
-fn keys_read_in_full(reads: Vec<(&Key, Projection)>) -> Vec<Key> {
-    reads
-        .into_iter()
-        .filter(|(_, projection)| *projection == Projection::Full)
-        .map(|(key, _)| key.clone())
-        .collect()
 }
 
 /// Returns the pool in which the transactions execute, or `None` for the async worker.

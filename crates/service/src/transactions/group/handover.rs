@@ -42,8 +42,8 @@ impl Handover {
         self.pages.is_some()
     }
 
-    pub(super) const fn take_pages(&mut self) -> Option<Arc<CommittedPages>> {
-        self.pages.take()
+    pub(super) fn pages(&self) -> Option<&CommittedPages> {
+        self.pages.as_deref()
     }
 
     pub(super) const fn commit_time(&self) -> Duration {

@@ -7,12 +7,15 @@
 //! transactions that have waited for them form the next groups.
 
 mod attempt;
+mod declared_keys;
 mod grouping;
+mod guessing;
 mod handover;
 mod held_locks;
 mod lock_queue;
 mod pipeline_reads;
 mod read_only;
+mod store_lock;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -24,6 +27,7 @@ use self::{
     handover::Handover,
     held_locks::HeldLocks,
     lock_queue::{requeue, start_released},
+    store_lock::StoreLock,
 };
 pub(super) use self::{grouping::take_combined, lock_queue::watch_lock_queue};
 use super::{
@@ -46,6 +50,7 @@ pub(super) struct TransactionGroup {
     /// The transactions that cannot share a commit. They run one at a time after the others.
     in_turn: VecDeque<BoxedTransaction>,
     source: ReadSource,
+    store_lock: StoreLock,
     /// Set if the transactions have waited for their keys, so that more are likely to follow.
     handover: Option<Handover>,
 }
@@ -64,6 +69,7 @@ impl TransactionGroup {
             transactions,
             in_turn: VecDeque::new(),
             source: ReadSource::Store,
+            store_lock: StoreLock::default(),
             handover: None,
         }
     }
@@ -102,6 +108,7 @@ impl TransactionGroup {
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
                 drop(leader_locks);
+                self.store_lock = StoreLock::default();
                 return self.finish().await;
             }
 
@@ -112,6 +119,9 @@ impl TransactionGroup {
             } else if matches!(outcome, AttemptOutcome::Conflict) {
                 conflicts += 1;
                 back_off(conflicts).await;
+                if self.needs_store_lock(conflicts) {
+                    self.lock_in_store().await;
+                }
             }
         }
     }
@@ -154,6 +164,21 @@ impl TransactionGroup {
         // Release the old locks first, because the new request would wait for them.
         *locks = None;
         *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
+    }
+
+    /// A group that only reads gets one more attempt first, which usually runs on a snapshot or on
+    /// entries that cannot conflict again.
+    fn needs_store_lock(&self, conflicts: u32) -> bool {
+        conflicts > 1
+            || self.transactions.iter().any(|transaction| transaction.has_conflicting_write())
+    }
+
+    async fn lock_in_store(&mut self) {
+        let is_locked = self.store_lock.acquire(&*self.service.store).await;
+        if is_locked {
+            // The keys now stay unchanged without a snapshot, on which scripts could not guess.
+            self.source = ReadSource::Store;
+        }
     }
 
     /// Replies to the transactions after their commit, and passes the locks on. On busy keys, the

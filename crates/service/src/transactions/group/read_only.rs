@@ -12,7 +12,8 @@ use kvstore_types::{Consistency, Item, Key, Mutation, WriteBatch, limits::READ_K
 
 use super::{
     TransactionGroup,
-    attempt::{ReadSource, Verdict, declared_reads},
+    attempt::{ReadSource, Verdict},
+    declared_keys::declared_reads,
 };
 use crate::{
     Caller, ServiceError,

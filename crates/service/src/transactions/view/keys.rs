@@ -209,7 +209,14 @@ impl TransactionView {
         }
 
         slot.depend_on(dependency);
-        Ok(slot.entry().map(TransactionValue::from_entry))
+        let value = slot.entry().map(TransactionValue::from_entry);
+
+        if projection == Projection::Full
+            && let Some(guesses) = self.reader.guesses_mut()
+        {
+            guesses.record_value_use(key);
+        }
+        Ok(value)
     }
 
     /// Replaces the pending write of a key, unless the transaction would exceed its limits.

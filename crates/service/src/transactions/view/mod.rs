@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `Slots` | The stored entry and the pending write of each key, and the savepoints |
 //! | `StoreReader` | How and where further keys are read, and why a closure was interrupted |
+//! | `Guesses` | The keys that are assumed to be missing, for the `StoreReader` |
 //! | `ReadValidation` | Whether the reads are known to be consistent |
 //! | `ViewLimits` | The memory and the limits that the transactions share |
 //! | `CurrentTransaction` | The running transaction's caller, its time and the keys that it has used |
@@ -16,6 +17,8 @@
 
 mod current;
 mod error;
+mod guessed_runs;
+mod guesses;
 mod hidden_entries;
 mod keys;
 mod limits;
@@ -49,6 +52,7 @@ use self::{
 };
 pub(super) use self::{
     current::KeyUsage,
+    guesses::{EarlierReads, GuessedRun, Verification},
     parts::AwaitedPart,
     store_reader::{Interruption, ReadBarrier},
 };
@@ -97,6 +101,8 @@ pub(super) struct PendingCommit {
     pub(super) needs_own_commit: bool,
     /// The pages that are worth passing on to the next group.
     pub(super) pages: CheckedPages,
+    /// Set if everything else is only valid if the run's guesses are right.
+    pub(super) guessed_run: Option<Box<GuessedRun>>,
 }
 
 impl Service {
@@ -421,7 +427,8 @@ impl TransactionView {
     }
 
     /// Builds the batch that commits the writes on the condition that all reads are still valid.
-    pub(super) fn into_commit(self) -> PendingCommit {
+    pub(super) fn into_commit(mut self) -> PendingCommit {
+        let guessed_run = self.take_guessed_run();
         let slot_count = self.slots.len();
         let mut name_writes = self.name_writes();
         let mut items = self.slots.into_items();
@@ -441,6 +448,7 @@ impl TransactionView {
 
         PendingCommit {
             batch,
+            guessed_run,
             has_read_on_demand: self.validation.has_read_on_demand(),
             may_be_stale: self.validation.may_be_stale(),
             changed_keys: self.validation.into_changed_keys(),

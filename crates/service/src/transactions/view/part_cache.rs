@@ -35,6 +35,11 @@ impl PartCache {
         self.values.insert(key, value);
     }
 
+    /// Forgets a part that was only guessed to be missing.
+    pub(super) fn remove(&mut self, key: &Key) {
+        self.values.remove(key);
+    }
+
     /// Empties the cache unless most of it is free.
     pub(super) fn trim(&mut self) {
         if self.total_bytes > PART_CACHE_BYTES_MAX / 4 {

@@ -14,7 +14,10 @@ use kvstore_storage::{
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
 
-use super::error::ViewError;
+use super::{
+    error::ViewError,
+    guesses::{Guesses, Lookup},
+};
 use crate::{
     ServiceError,
     collections::is_part,
@@ -38,12 +41,16 @@ pub(super) struct StoreReader {
     slow_reads: u32,
     /// The part whose absence from memory has caused the interruption.
     awaited_part: Option<Key>,
+    /// Set if the view may guess, or follows a run that has guessed.
+    guesses: Option<Box<Guesses>>,
 }
 
 /// Why the result of a closure must be discarded.
 pub(in crate::transactions) enum Interruption {
     NeedsThread,
     ReadFailed(ServiceError),
+    /// The run's guesses must be verified before the transaction can go further.
+    CutShort,
 }
 
 /// Whether a linearizable read has finished since the view's transactions arrived. On a cluster
@@ -72,6 +79,7 @@ impl StoreReader {
             interruption: None,
             slow_reads: 0,
             awaited_part: None,
+            guesses: None,
         }
     }
 
@@ -117,8 +125,26 @@ impl StoreReader {
         self.runtime.is_some()
     }
 
-    pub(super) const fn begin_transaction(&mut self) {
+    pub(super) fn begin_transaction(&mut self) {
         self.slow_reads = 0;
+        if let Some(guesses) = &mut self.guesses {
+            guesses.begin_transaction();
+        }
+    }
+
+    pub(super) fn guesses(&self) -> Option<&Guesses> {
+        self.guesses.as_deref()
+    }
+
+    pub(super) const fn guesses_mut(&mut self) -> &mut Option<Box<Guesses>> {
+        &mut self.guesses
+    }
+
+    /// Interrupts the transaction, and makes its group run again.
+    pub(super) fn cut_run_short(&mut self) -> ViewError {
+        self.guesses.get_or_insert_default().cut_short();
+        self.interruption = Some(Interruption::CutShort);
+        ViewError::Interrupted
     }
 
     pub(super) const fn is_interrupted(&self) -> bool {
@@ -137,8 +163,8 @@ impl StoreReader {
         }
     }
 
-    /// Reads an entry from the store. On an async worker, this only succeeds if the entry is small
-    /// and in memory.
+    /// Reads an entry from the store, or guesses it. On an async worker, a read only succeeds if the
+    /// entry is small and in memory.
     pub(super) fn read_stored(
         &mut self,
         key: &Key,
@@ -147,6 +173,16 @@ impl StoreReader {
     ) -> Result<Option<Entry>, ViewError> {
         if let Some(snapshot) = self.snapshot.clone() {
             return self.read_from_snapshot(&*snapshot, key, budget);
+        }
+
+        if let Some(guesses) = &mut self.guesses {
+            match guesses.look_up(key, projection) {
+                Lookup::Known(entry) if is_small(entry.as_ref()) => return Ok(entry),
+                Lookup::Known(entry) => return self.wait_for(async { Ok(entry) }),
+                Lookup::GuessedMissing => return Ok(None),
+                Lookup::OutOfGuesses => return Err(self.cut_run_short()),
+                Lookup::MustRead => {}
+            }
         }
 
         let mut read = self.store.start_read(key, projection, self.consistency);

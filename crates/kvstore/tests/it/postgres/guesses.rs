@@ -1,0 +1,208 @@
+//! Tests that the reads of a script share their round trips, and that a run on a wrong guess leaves
+//! no trace.
+
+use std::fs;
+
+use kvstore_testkit::{FAKE_CITUS_CATALOG, PostgresOptions, PostgresServer};
+
+use super::pooler::serve;
+use crate::support::{
+    backend::Backend,
+    collections::{PAGED_LENGTH, add, element, flags, succeed},
+    resp_client::{LISTEN, RespClient, TIMEOUT_ERROR, script},
+    running::{PRODUCTION_LIMITS, ServerProcess, eventually},
+};
+
+/// A node whose database logs every statement with its parameters.
+struct LoggedNode {
+    node: ServerProcess,
+    postgres: PostgresServer,
+}
+
+impl LoggedNode {
+    fn start(setup: &str) -> Self {
+        let options = PostgresOptions::with_settings(&[("log_statement", "all")]);
+        let postgres = PostgresServer::start(options).expect("a server");
+        let url = postgres.url("postgres");
+        if !setup.is_empty() {
+            serve(&url, &[]).stop();
+            postgres.sql("postgres", setup).expect("the setup");
+        }
+        Self { node: serve(&url, &flags("3600000")), postgres }
+    }
+
+    /// Returns the parameters of the reads that the database has run during `work`.
+    fn reads_during(&self, work: impl FnOnce()) -> Vec<String> {
+        let log = || fs::read_to_string(self.postgres.log()).expect("a log");
+        let start = log().len();
+        work();
+
+        let log = log().split_off(start);
+        let reads = log.split("LOG:  ").filter(|entry| entry.contains("END\n\tFROM kv"));
+        let parameters =
+            reads.filter_map(|entry| entry.split_once("parameters: ")?.1.lines().next());
+        parameters.map(String::from).collect()
+    }
+}
+
+#[test]
+fn undeclared_keys_share_their_reads() {
+    const READ_ALL: &str = "local sum = 0 for i = 1, COUNT do \
+        sum = sum + (tonumber(redis.call(COMMAND)) or 0) end return sum";
+    for setup in ["", FAKE_CITUS_CATALOG] {
+        let logged = LoggedNode::start(setup);
+        let mut wire = RespClient::connect(&logged.node);
+        let padding = "v".repeat(5_000);
+        wire.eval(&format!(
+            "for i = 1, 400 do redis.call('SET', 'job:text' .. i, 1) \
+             redis.call('HSET', 'job:hash' .. i, 'n', 1) end \
+             for i = 1, 40 do redis.call('SET', 'job:large' .. i, '{padding}') end"
+        ));
+
+        for (command, count, sum) in [
+            ("'GET', 'job:missing' .. i", 40, 0),
+            ("'GET', 'job:missing' .. i", 400, 0),
+            ("'GET', 'job:text' .. i", 40, 40),
+            ("'EXISTS', 'job:text' .. i * 2", 400, 200),
+            ("'HINCRBY', 'job:hash' .. i, 'n', 1", 400, 800),
+            ("'HSET', 'job:new' .. i, 'n', 1", 40, 40),
+            ("'GETRANGE', 'job:large' .. i, 0, 0", 40, 0),
+        ] {
+            let text = READ_ALL.replace("COUNT", &count.to_string()).replace("COMMAND", command);
+            let mut reads = logged.reads_during(|| assert_eq!(wire.eval(&text), format!(":{sum}")));
+            reads.retain(|read| read.contains("job:"));
+            assert!((1..=3).contains(&reads.len()), "{} reads for {command}", reads.len());
+        }
+    }
+}
+
+#[test]
+fn members_of_a_paged_collection_share_their_reads() {
+    let logged = LoggedNode::start("");
+    let mut wire = RespClient::connect(&logged.node);
+    for (kind, command) in [("set", "SISMEMBER"), ("zset", "ZSCORE"), ("hash", "HEXISTS")] {
+        succeed(&mut wire, &add(kind, kind, 0..PAGED_LENGTH));
+        let text = format!(
+            "local found = 0 for i = 20, 59 do \
+             local reply = redis.call('{command}', KEYS[1], string.format('element-%016d', i)) \
+             if reply and reply ~= 0 then found = found + 1 end end return found"
+        );
+
+        let mut reads = logged.reads_during(|| {
+            assert_eq!(wire.pipeline(&[script(&text, &[kind])]).unwrap()[0].to_string(), ":10");
+        });
+        // The key of a page has a dot, whereas that of an index entry has a second colon.
+        reads.retain(|read| read.contains("kv-part:t") && !read.contains('.'));
+        assert_eq!(reads.len(), 1, "{kind}: {reads:?}");
+    }
+}
+
+#[test]
+fn no_read_has_an_empty_list_of_keys() {
+    let logged = LoggedNode::start("");
+    let mut wire = RespClient::connect(&logged.node);
+    let reads = logged.reads_during(|| {
+        for count in [0, 1, 17, 60, 64, 200] {
+            let keys = Vec::from_iter((0..count).map(element));
+            let keys = Vec::from_iter(keys.iter().map(String::as_str));
+            for _ in 0..10 {
+                wire.pipeline(&[script("return 1", &keys)]).expect("a reply");
+            }
+        }
+        succeed(&mut wire, "PING; MULTI; EXEC; MULTI; PING; EXEC; SCAN 0; KEYS none*; DBSIZE");
+        succeed(&mut wire, "SORT none BY weight* GET value*");
+    });
+
+    assert!(reads.len() >= 50, "{reads:?}");
+    assert_eq!(reads.iter().filter(|read| read.starts_with("$1 = '{}'")).count(), 0);
+}
+
+/// Each script would reply differently, fail or write something else if its keys were missing.
+const SCRIPTS: [&str; 10] = [
+    "return redis.call('GET', 'first')",
+    "return #redis.call('GET', 'first')",
+    "if redis.call('EXISTS', 'first') == 0 then error('missing') end return 1",
+    "return redis.call('LPUSH', 'first', 1)",
+    "if not redis.call('GET', 'first') then redis.call('SET', 'trace', 1) end",
+    "if not redis.call('GET', 'first') then redis.call('FLUSHDB') end",
+    // Each key names the next one, so the guesses are wrong in more than three runs.
+    "local key = 'first' for i = 1, 6 do key = redis.call('GET', key) or key end return key",
+    "local i = 0 repeat i = i + 1 until redis.call('EXISTS', 'link' .. i) == 1 return i",
+    "return {redis.call('ZADD', 'zset', 99, 'element-0000000000000003'), \
+     redis.call('ZREM', 'zset', 'element-0000000000000004'), redis.call('ZRANGE', 'zset', 0, -1)}",
+    "return redis.call('RENAME', 'first', 'renamed')",
+];
+
+#[test]
+fn scripts_have_the_same_effects_as_on_embedded_storage() {
+    let servers = [Backend::Embedded, Backend::Postgres].map(|it| it.start(&flags("3600000")));
+    let mut wires = servers.each_ref().map(|(server, _)| RespClient::connect(server));
+    let links = "MSET first link1 link1 link2 link2 link3 link3 link4 link4 link5 link5 last";
+    let setup = format!("FLUSHALL; {links}; {}", add("zset", "zset", 0..PAGED_LENGTH));
+
+    // The scripts run one at a time, and then all of them in one transaction.
+    for texts in SCRIPTS.chunks(1).chain([&SCRIPTS[..]]) {
+        let [embedded, postgres] = wires.each_mut().map(|wire| {
+            succeed(wire, &setup);
+            let calls = Vec::from_iter(texts.iter().map(|text| script(text, &[])));
+            let replies = wire.pipeline(&calls).expect("replies");
+            (replies, wire.query("MGET first renamed trace; ZRANGE zset 0 -1; DBSIZE"))
+        });
+        assert_eq!(postgres, embedded, "{texts:?}");
+    }
+}
+
+#[test]
+fn wrong_guess_publishes_logs_and_tracks_nothing() {
+    const SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'before the read') \
+        local outcome = redis.call('GET', 'present') and 'right' or 'wrong' \
+        redis.log(redis.LOG_WARNING, 'a ' .. outcome .. ' guess') \
+        redis.call('PUBLISH', 'channel', outcome) \
+        redis.call('GET', outcome) \
+        redis.pcall(outcome .. 'command') \
+        redis.pcall('SET', 'key', 1, outcome == 'right' and 'IFEQ' or 'IFNE', 1) \
+        if outcome == 'wrong' then redis.call('SET', 'db1:key', 1) end";
+    let arguments = [&LISTEN[..], &["--log", "debug"]].concat();
+    let (node, _storage) = Backend::Postgres.start(&arguments);
+    let [mut wire, mut subscriber, mut writer] = [(); 3].map(|()| RespClient::connect(&node));
+    succeed(&mut subscriber, "SUBSCRIBE channel");
+    succeed(&mut wire, "SET present 1; HELLO 3; CLIENT TRACKING ON");
+    eventually("the node tracks keys", || {
+        // The node invalidates a key at once while it does not follow the change feed yet.
+        succeed(&mut wire, "GET present");
+        writer.query("INFO stats").contains("tracking_total_keys:1")
+    });
+    while wire.has_reply() {
+        wire.next();
+    }
+
+    assert_eq!(wire.eval(SCRIPT), "nil");
+    assert_eq!(subscriber.next(), "[message channel right]");
+    succeed(&mut writer, "SET wrong 1");
+    succeed(&mut writer, "SET right 1");
+    assert_eq!(wire.next(), "[invalidate [right]]");
+
+    let log = node.stop();
+    for (text, count) in [
+        ("before the read", 1),
+        ("a right guess", 1),
+        ("RIGHTCOMMAND", 1),
+        ("SET IFEQ", 1),
+        ("SET IFNE", 0),
+        ("a wrong guess", 0),
+        ("WRONG", 0),
+        ("starts with db1:", 0),
+    ] {
+        assert_eq!(log.matches(text).count(), count, "{text}: {log}");
+    }
+}
+
+#[test]
+fn slow_run_on_a_wrong_guess_does_not_fail_the_script() {
+    let (node, _storage) = Backend::Postgres.start(&[&LISTEN[..], &PRODUCTION_LIMITS].concat());
+    let mut wire = RespClient::connect(&node);
+    succeed(&mut wire, "SET present 1");
+
+    assert_eq!(wire.eval("while not redis.call('GET', 'present') do end return 1"), ":1");
+    assert_eq!(wire.eval("while not redis.call('GET', 'missing') do end"), TIMEOUT_ERROR);
+}

@@ -1,0 +1,83 @@
+//! The effects of commands outside their view. A run that
+//! [may guess](kvstore_service::TransactionView::may_guess) postpones them until its result is final,
+//! because a run on a wrong guess must leave no trace.
+
+use bytes::Bytes;
+
+use crate::{
+    data::databases::warn_if_in_other_database,
+    limits::POSTPONED_EFFECTS_BYTES_MAX,
+    node::{
+        state::RespNode,
+        tracking::table::{KeyRead, TrackerId},
+    },
+};
+
+pub(crate) enum SideEffect {
+    TrackRead(TrackerId, KeyRead),
+    LogScriptMessage(String),
+    LogUnsupportedCommand(Bytes),
+    /// The name of a command, and an option that it lacks.
+    LogUnsupportedOption(&'static str, Bytes),
+    /// A written name in database 0 that may belong to another database.
+    CheckDatabaseOf(Bytes),
+}
+
+impl SideEffect {
+    pub(crate) fn apply(self, node: &RespNode) {
+        match self {
+            Self::TrackRead(id, read) => node.tracker.table.lock().track(id, read),
+            Self::LogScriptMessage(text) => log_script_message(&text),
+            Self::LogUnsupportedCommand(name) => node.unsupported.log(&[&name]),
+            Self::LogUnsupportedOption(command, option) => {
+                node.unsupported.log_option(command, &option);
+            }
+            Self::CheckDatabaseOf(name) => warn_if_in_other_database(&name),
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let content_bytes = match self {
+            Self::TrackRead(_, read) => read.key.as_bytes().len() + read.name.len(),
+            Self::LogScriptMessage(text) => text.len(),
+            Self::LogUnsupportedCommand(bytes)
+            | Self::LogUnsupportedOption(_, bytes)
+            | Self::CheckDatabaseOf(bytes) => bytes.len(),
+        };
+        size_of::<Self>() + content_bytes
+    }
+}
+
+pub(crate) fn log_script_message(text: &str) {
+    tracing::debug!(target: SCRIPT_LOG, ?text, "log message from a script");
+}
+
+/// Returns whether the messages of `redis.log` reach the log.
+pub(crate) fn logs_script_messages() -> bool {
+    tracing::enabled!(target: SCRIPT_LOG, tracing::Level::DEBUG)
+}
+
+/// The target by which `--log` selects the messages of scripts.
+const SCRIPT_LOG: &str = "kvstore_resp::lua::interpreter";
+
+#[derive(Default)]
+pub(crate) struct PostponedEffects {
+    effects: Vec<SideEffect>,
+    bytes: usize,
+}
+
+impl PostponedEffects {
+    /// Returns `false` if the effects have become too large to keep.
+    pub(super) fn try_add(&mut self, effect: SideEffect) -> bool {
+        self.bytes += effect.memory_bytes();
+        self.effects.push(effect);
+        self.bytes <= POSTPONED_EFFECTS_BYTES_MAX
+    }
+
+    #[inline]
+    pub(crate) fn apply(self, node: &RespNode) {
+        for effect in self.effects {
+            effect.apply(node);
+        }
+    }
+}

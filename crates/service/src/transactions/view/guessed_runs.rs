@@ -1,0 +1,62 @@
+//! The steps with which a view begins and ends a run on [guesses](super::guesses).
+
+use kvstore_types::Key;
+
+use super::{
+    TransactionView, ViewError,
+    guesses::{EarlierReads, GuessedRun, Guesses},
+};
+
+impl TransactionView {
+    /// Returns whether the view may guess. Its transactions must then postpone every effect outside
+    /// the view until they have their final result.
+    #[must_use]
+    pub fn may_guess(&self) -> bool {
+        self.reader.guesses().is_some_and(Guesses::are_allowed)
+    }
+
+    /// Discards a run that may guess, and returns the error that ends the closure. After a few such
+    /// runs, the transaction runs on a view that does not guess.
+    pub fn cut_run_short(&mut self) -> ViewError {
+        self.reader.cut_run_short()
+    }
+
+    /// Lets each transaction guess this number of keys, if reads are round trips.
+    pub(in crate::transactions) fn allow_guesses(&mut self, count: usize) {
+        // A snapshot holds a connection, and the verification would not read from it.
+        if !self.reader.reads_locally() && !self.reader.has_snapshot() {
+            self.reader.guesses_mut().get_or_insert_default().allow_per_transaction(count);
+        }
+    }
+
+    pub(in crate::transactions) fn has_guessed(&self) -> bool {
+        self.reader.guesses().is_some_and(Guesses::need_verification)
+    }
+
+    /// Fills an empty view with the entries of a discarded run.
+    pub(in crate::transactions) fn resume<'a>(
+        &mut self,
+        reads: EarlierReads,
+        declared_keys: impl Iterator<Item = &'a Key>,
+    ) {
+        let EarlierReads { mut known, parts, now, reservations } = reads;
+        self.now = now;
+        self.part_cache = parts;
+        for reservation in reservations {
+            self.keep_reservation(reservation);
+        }
+
+        for key in declared_keys {
+            if let Some(entry) = known.remove(key) {
+                self.insert(key, entry);
+            }
+        }
+        *self.reader.guesses_mut() = Some(Box::new(Guesses::after(known)));
+    }
+
+    pub(super) fn take_guessed_run(&mut self) -> Option<Box<GuessedRun>> {
+        let guesses = self.reader.guesses_mut().take_if(|guesses| guesses.need_verification())?;
+        let parts = std::mem::take(&mut self.part_cache);
+        Some(Box::new(guesses.finish(&self.slots, parts, self.now)))
+    }
+}
