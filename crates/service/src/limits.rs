@@ -85,10 +85,22 @@ pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
 
-/// The number of keys that a transaction may guess in each of its runs. After that many runs, it
-/// stops guessing. The numbers start low, because a script that searches for an existing key uses up
-/// all of its guesses.
-pub(crate) const GUESSES_MAX: [usize; 3] = [64, 1_024, 16_384];
+/// What a transaction may do in each of its runs on guesses. After that many runs, it stops guessing.
+/// The numbers start low, because a script that waits for an existing key uses up its allowance.
+pub(crate) const GUESS_ALLOWANCES: [GuessAllowance; 3] = [
+    GuessAllowance { keys: 64, time: 10 },
+    GuessAllowance { keys: 1_024, time: 50 },
+    GuessAllowance { keys: 16_384, time: 250 },
+];
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GuessAllowance {
+    /// The number of keys that a transaction may guess.
+    pub(crate) keys: usize,
+    /// How long a script may continue after a guess, as a multiple of `TimeLimits::inline`.
+    pub(crate) time: u32,
+}
+
 /// A transaction also stops guessing if a discarded run has taken this fraction of
 /// `TimeLimits::transaction`, because it holds its locks during all of its runs.
 pub(crate) const SLOW_GUESSED_RUN_DIVISOR: u32 = 5;

@@ -187,6 +187,11 @@ impl Interpreter {
         quota
     }
 
+    /// Ends the running script at this time at the latest.
+    pub(super) fn stop_at(&self, deadline: Instant) {
+        self.quota.update(|quota| ScriptQuota { deadline: deadline.min(quota.deadline), ..quota });
+    }
+
     /// Returns why a runner has failed.
     pub(super) fn cause_of_stop(&self) -> ScriptInterruption {
         if self.quota.get().check_time().is_err() {

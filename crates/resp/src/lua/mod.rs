@@ -23,7 +23,7 @@ mod msgpack_values;
 mod quota;
 mod script_log;
 
-use std::cell::RefCell;
+use std::{cell::RefCell, time::Instant};
 
 use bytes::Bytes;
 
@@ -135,11 +135,20 @@ fn run_attempt(
         hold_messages(&interpreter.lua);
     }
 
+    // This is set as soon as the script has received a reply that may rest on a wrong guess.
+    let mut guess_deadline = None;
     let result = context.atomically(|context| {
         let call = &mut |arguments: &[Bytes]| {
             // The reply to the previous command has already been copied to the script's heap.
             context.state.meter.release_to(charged);
-            call_command(context, access, arguments)
+            let result = call_command(context, access, arguments);
+
+            if guess_deadline.is_none()
+                && let Some(time) = context.view.time_after_guess()
+            {
+                interpreter.stop_at(*guess_deadline.insert(Instant::now() + time));
+            }
+            result
         };
         let command_bytes_max = node.service.limits().body_bytes_max;
         let host = ScriptHost {
@@ -169,7 +178,18 @@ fn run_attempt(
         context.settings_mut().database = database;
     }
 
-    for text in take_messages(&interpreter.lua) {
+    if guess_deadline.is_some()
+        && let ScriptEntry::Function { caller, .. } = invocation.entry
+    {
+        // The function may have kept a wrong guess in its library's variables.
+        interpreter.instances.borrow_mut().reset(invocation.sha, caller);
+    }
+    let messages = take_messages(&interpreter.lua);
+    if result.is_err() && guess_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        return Err(ScriptInterruption::Failed(context.view.cut_run_short().into()));
+    }
+
+    for text in messages {
         context.cause(SideEffect::LogScriptMessage(text)).map_err(ScriptInterruption::Failed)?;
     }
     result

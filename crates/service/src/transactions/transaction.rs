@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     ServiceError,
-    limits::{GUESSES_MAX, INLINE_TIME_STEPS},
+    limits::{GUESS_ALLOWANCES, GuessAllowance, INLINE_TIME_STEPS},
 };
 
 pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
@@ -243,15 +243,7 @@ impl Transaction<dyn TransactionWork> {
         self.state.has_written = self.usage.writes > 0;
 
         if result.is_err() {
-            let outcome = outcome_after_rollback(view, time_limit);
-            // A wrong guess may have sent the script into an endless loop.
-            if matches!(outcome, Some(AttemptOutcome::TooSlow))
-                && view.is_on_thread()
-                && view.has_guessed()
-            {
-                self.wrong_runs = None;
-            }
-            return outcome;
+            return outcome_after_rollback(view, time_limit);
         }
         // A transaction that has only read one stored entry has nothing to validate, so it ends now.
         view.try_detach_single_read(&self.usage).then_some(AttemptOutcome::Committed)
@@ -276,9 +268,9 @@ impl Transaction<dyn TransactionWork> {
         Some(now + view.time_limits().inline * factor)
     }
 
-    /// Returns how many keys the transaction may guess in its next run.
-    pub(super) fn guesses_max(&self) -> usize {
-        self.wrong_runs.and_then(|runs| GUESSES_MAX.get(runs)).copied().unwrap_or(0)
+    /// Returns how much the transaction may guess in its next run.
+    pub(super) fn guess_allowance(&self) -> GuessAllowance {
+        self.wrong_runs.and_then(|runs| GUESS_ALLOWANCES.get(runs)).copied().unwrap_or_default()
     }
 
     /// Forgets the result of a run on wrong guesses.

@@ -206,3 +206,53 @@ fn slow_run_on_a_wrong_guess_does_not_fail_the_script() {
     assert_eq!(wire.eval("while not redis.call('GET', 'present') do end return 1"), ":1");
     assert_eq!(wire.eval("while not redis.call('GET', 'missing') do end"), TIMEOUT_ERROR);
 }
+
+#[test]
+fn loop_on_a_wrong_guess_is_ended_early() {
+    // Each loop ends only if its data exists.
+    const LOOPS: [&str; 4] = [
+        "while not redis.call('GET', 'present') do end",
+        "while redis.call('LPOP', 'jobs') ~= 'last' do end",
+        "while not redis.call('HGET', KEYS[1], 'element-0000000000000007') do end",
+        "local step, i = redis.call('STRLEN', 'present'), 0 while i < 1 do i = i + step end",
+    ];
+    let (node, _storage) =
+        Backend::Postgres.start(&[&flags("3600000")[..], &PRODUCTION_LIMITS].concat());
+    let mut wire = RespClient::connect(&node);
+    succeed(&mut wire, &format!("SET present 1; {}", add("hash", "hash", 0..PAGED_LENGTH)));
+
+    for text in LOOPS {
+        succeed(&mut wire, "RPUSH jobs first last");
+        let before = cpu_seconds(&node);
+        let reply = wire.pipeline(&[script(&format!("{text} return 1"), &["hash"])]);
+
+        assert_eq!(reply.unwrap()[0].to_string(), ":1");
+        let used = cpu_seconds(&node) - before;
+        assert!(used < 1.0, "{used} s of CPU time for {text}");
+    }
+}
+
+fn cpu_seconds(node: &ServerProcess) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("a process");
+    let user_ticks = stat.rsplit(") ").next().and_then(|fields| fields.split(' ').nth(11));
+    user_ticks.expect("the field").parse::<f64>().expect("a number") / 100.0
+}
+
+#[test]
+fn wrong_guess_leaves_nothing_in_the_variables_of_a_library() {
+    let (node, _storage) = Backend::Postgres.start(&flags("3600000"));
+    let mut wire = RespClient::connect(&node);
+    succeed(&mut wire, &format!("SET present 1; {}", add("hash", "hash", 0..PAGED_LENGTH)));
+
+    for read in ["'EXISTS', 'present'", "'HEXISTS', keys[1], 'element-0000000000000007'"] {
+        let library = format!(
+            "#!lua name=cache\nlocal cached redis.register_function('cached', function(keys) \
+             cached = cached or redis.call({read}) return cached end)"
+        );
+        let load = ["FUNCTION", "LOAD", "REPLACE", &library].map(|part| part.as_bytes().to_vec());
+        assert_eq!(wire.pipeline(&[load.to_vec()]).unwrap()[0].to_string(), "cache");
+        for _ in 0..10 {
+            assert_eq!(wire.query("FCALL cached 1 hash"), ":1", "{read}");
+        }
+    }
+}

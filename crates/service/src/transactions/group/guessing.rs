@@ -1,4 +1,4 @@
-//! Decides whether a group may [guess](crate::transactions::view), and what follows from a wrong
+//! Decides whether a group may guess (`view/guesses.rs`), and what follows from a wrong
 //! guess. The transactions of a group see each other's writes, so a wrong guess discards all of their
 //! results.
 
@@ -26,7 +26,7 @@ pub(super) fn allow_guesses(
         return None;
     }
 
-    let allowances = transactions.iter().map(|transaction| transaction.guesses_max());
+    let allowances = transactions.iter().map(|transaction| transaction.guess_allowance());
     view.allow_guesses(allowances.min()?);
     view.may_guess().then(Instant::now)
 }

@@ -1,11 +1,14 @@
 //! The steps with which a view begins and ends a run on [guesses](super::guesses).
 
+use std::time::Duration;
+
 use kvstore_types::Key;
 
 use super::{
     TransactionView, ViewError,
     guesses::{EarlierReads, GuessedRun, Guesses},
 };
+use crate::limits::GuessAllowance;
 
 impl TransactionView {
     /// Returns whether the view may guess. Its transactions must then postpone every effect outside
@@ -15,22 +18,26 @@ impl TransactionView {
         self.reader.guesses().is_some_and(Guesses::are_allowed)
     }
 
+    /// Returns `None` unless what the view has returned so far may rest on a wrong guess. Otherwise it
+    /// returns how long a script may continue, because a wrong guess can lead it into an endless loop.
+    #[must_use]
+    pub fn time_after_guess(&self) -> Option<Duration> {
+        let guesses = self.reader.guesses().filter(|guesses| guesses.need_verification())?;
+        Some(self.time_limits().inline * guesses.allowance().time)
+    }
+
     /// Discards a run that may guess, and returns the error that ends the closure. After a few such
     /// runs, the transaction runs on a view that does not guess.
     pub fn cut_run_short(&mut self) -> ViewError {
         self.reader.cut_run_short()
     }
 
-    /// Lets each transaction guess this number of keys, if reads are round trips.
-    pub(in crate::transactions) fn allow_guesses(&mut self, count: usize) {
+    /// Lets each transaction guess, if reads are round trips.
+    pub(in crate::transactions) fn allow_guesses(&mut self, allowance: GuessAllowance) {
         // A snapshot holds a connection, and the verification would not read from it.
         if !self.reader.reads_locally() && !self.reader.has_snapshot() {
-            self.reader.guesses_mut().get_or_insert_default().allow_per_transaction(count);
+            self.reader.guesses_mut().get_or_insert_default().allow(allowance);
         }
-    }
-
-    pub(in crate::transactions) fn has_guessed(&self) -> bool {
-        self.reader.guesses().is_some_and(Guesses::need_verification)
     }
 
     /// Fills an empty view with the entries of a discarded run.

@@ -15,7 +15,7 @@ use kvstore_types::{Consistency, Entry, Key, Projection, Timestamp};
 use super::{part_cache::PartCache, slots::Slots};
 use crate::{
     collections::{is_index_entry, is_part},
-    limits::{GUESSED_VALUE_BYTES_MAX, RETAINED_READ_KEYS_MAX},
+    limits::{GUESSED_VALUE_BYTES_MAX, GuessAllowance, RETAINED_READ_KEYS_MAX},
 };
 
 /// The guesses of one run, and the entries that earlier runs have read.
@@ -24,7 +24,7 @@ pub(super) struct Guesses {
     known: HashMap<Key, Option<Entry>>,
     /// Each guessed key, with the part of its entry that the transactions would have read.
     unverified: HashMap<Key, Projection>,
-    per_transaction: usize,
+    allowance: GuessAllowance,
     /// The number of guesses that the running transaction may still make.
     remaining: usize,
     /// Whether a transaction has stopped early, so that the run is useless even if its guesses hold.
@@ -45,16 +45,20 @@ impl Guesses {
         Self { known, ..Self::default() }
     }
 
-    pub(super) const fn allow_per_transaction(&mut self, count: usize) {
-        self.per_transaction = count;
+    pub(super) const fn allow(&mut self, allowance: GuessAllowance) {
+        self.allowance = allowance;
+    }
+
+    pub(super) const fn allowance(&self) -> GuessAllowance {
+        self.allowance
     }
 
     pub(super) const fn begin_transaction(&mut self) {
-        self.remaining = self.per_transaction;
+        self.remaining = self.allowance.keys;
     }
 
     pub(super) const fn are_allowed(&self) -> bool {
-        self.per_transaction > 0
+        self.allowance.keys > 0
     }
 
     /// Returns whether the run cannot be used before it has been verified.
