@@ -12,7 +12,7 @@ use kvstore_storage::{BackingStore, Clock, OpenError, Store};
 use crate::{
     database::{
         self, DatabaseFacts, DistributeOutcome, PostgresConfig, PostgresStore, SchemaGoal,
-        TimeSource,
+        TimeSource, WorkerRoute,
     },
     redis_cache::{self, CacheConfig, CachedStore, RedisFacts},
 };
@@ -82,6 +82,29 @@ pub fn distribute_postgres(
     config: PostgresConfig,
 ) -> BoxFuture<'static, Result<(usize, DistributeOutcome), OpenError>> {
     Box::pin(database::distribute(config))
+}
+
+/// Changes the tables of a distributed store for the routing that `config` has. Returns `false` if
+/// they already had that form.
+///
+/// # Errors
+/// Fails in the same cases as [`migrate_postgres`], if a node is running, or if Citus cannot be used
+/// for routing to workers.
+pub fn switch_postgres_routing(
+    config: PostgresConfig,
+) -> BoxFuture<'static, Result<bool, OpenError>> {
+    Box::pin(database::switch_routing(config))
+}
+
+/// Checks that a store has the routing of `config`, and that this machine can use every worker to
+/// which that routing sends requests.
+///
+/// # Errors
+/// Returns [`OpenError::Database`] with the reason for which a node would refuse to start.
+pub fn examine_postgres_routing(
+    config: &PostgresConfig,
+) -> BoxFuture<'_, Result<Vec<WorkerRoute>, OpenError>> {
+    Box::pin(database::examine_routing(config))
 }
 
 /// Turns the change feed of a migrated database on or off. A change invalidates all cursors.

@@ -55,10 +55,10 @@ pub use entries::read_range::previews::PreviewPage;
 pub use entries::read_value::ReadValueResult;
 pub use error::ServiceError;
 pub use kvstore_storage::{
-    ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
-    ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
-    RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError, StoreState,
-    StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
+    ArchiveHealth, Budget, ClusterStatus, CompactionProgress, Destination, DiskShortage,
+    ForwardTopic, ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection,
+    RejectionClass, RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError,
+    StoreState, StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use monitoring::deletion_audit::DeletionAudit;

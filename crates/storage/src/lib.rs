@@ -70,6 +70,7 @@ pub use store::{
     },
     compaction::{CompactionError, CompactionProgress, CompactionReporter},
     confirmed_time::{ConfirmedTime, SkippedTime},
+    destination::Destination,
     key_lock::StoreKeyLock,
     maintenance::Maintenance,
     snapshot::StoreSnapshot,

@@ -246,11 +246,20 @@ pub struct Rejection {
     pub node: Option<Box<str>>,
     /// Whether only one shard of the store has failed, so that other keys may be available.
     pub is_partial: bool,
+    /// Whether the request went to a server that no longer stores its keys.
+    pub is_misrouted: bool,
 }
 
 impl From<RejectionReason> for Rejection {
     fn from(reason: RejectionReason) -> Self {
-        Self { reason, class: reason.row().class, cause: None, node: None, is_partial: false }
+        Self {
+            reason,
+            class: reason.row().class,
+            cause: None,
+            node: None,
+            is_partial: false,
+            is_misrouted: false,
+        }
     }
 }
 

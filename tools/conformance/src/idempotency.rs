@@ -134,7 +134,11 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
         ("empty value", vec![put_ttl("key", "", 60)]),
         ("boundary between key and value", vec![put_ttl("ke", "y1", 60)]),
     ];
+    let has_shards = harness.store.has_shards();
     for (difference, items) in others {
+        if has_shards && items.iter().map(|item| item.key.as_str()).min() != Some("key") {
+            continue;
+        }
         ensure_eq!(
             harness.write_with_idempotency_key(items, "once").await?,
             Outcome::IdempotencyMismatch,
@@ -157,6 +161,9 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
         !done.replayed && done.items[0].kind == Kind::Updated,
         "the same request with a different idempotency key must be applied again: {done:?}"
     );
+    if has_shards {
+        return Err(CaseError::WeakerGuarantee("a batch with another smallest key is applied"));
+    }
     Ok(())
 }
 

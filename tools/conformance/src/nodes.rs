@@ -74,6 +74,10 @@ async fn latest_revision_separates_the_writes_of_one_node(
 }
 
 async fn check_latest_revision(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
+    if nodes[0].store.has_shards() {
+        return Err(CaseError::Skipped("the store allocates revisions in blocks"));
+    }
+
     let mut latest = Revision(0);
     for (writer, reader) in [(0, 0), (0, 1), (1, 1), (1, 0), (0, 0)] {
         let key = format!("key-{latest}");
@@ -208,8 +212,10 @@ async fn retry_on_the_other_node_gets_the_original_outcome(
             (first.revision, first.stamp, &first.items),
             "the outcome of the retry"
         );
+        // A store with shards compares only requests with the same smallest key (C20).
+        let key = if nodes[0].store.has_shards() { format!("key-{round}") } else { "else".into() };
         let other = nodes[(round + 1) % 2]
-            .write_with_idempotency_key(vec![put("else", "1")], &idempotency_key)
+            .write_with_idempotency_key(vec![put(&key, "1")], &idempotency_key)
             .await?;
         ensure_eq!(
             other,

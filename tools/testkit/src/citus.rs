@@ -3,7 +3,10 @@
 
 use anyhow::{Context, Result};
 
-use crate::postgres::{PostgresOptions, PostgresServer};
+use crate::{
+    postgres::{PostgresOptions, PostgresServer},
+    proxy::Proxy,
+};
 
 /// The database that has the extension on every server.
 const DATABASE: &str = "postgres";
@@ -15,6 +18,8 @@ pub struct CitusCluster {
     pub coordinator: PostgresServer,
     /// The servers that store the shards.
     pub workers: Vec<PostgresServer>,
+    /// One proxy for each worker, through which everything reaches it, or none.
+    pub proxies: Vec<Proxy>,
 }
 
 impl CitusCluster {
@@ -24,17 +29,43 @@ impl CitusCluster {
     /// # Errors
     /// Returns an error if Citus is not installed, or if a server fails to start.
     pub fn start(workers: usize, options: &PostgresOptions) -> Result<Self> {
+        let workers = (0..workers).map(|_| start_server(options)).collect::<Result<_>>()?;
+        Self::join(workers, Vec::new(), options)
+    }
+
+    /// Like [`Self::start`], but Citus knows each worker only by the address of its proxy.
+    ///
+    /// # Errors
+    /// The same as for `start`.
+    pub fn start_with_proxies(workers: usize, options: &PostgresOptions) -> Result<Self> {
+        let workers = (0..workers).map(|_| start_server(options)).collect::<Result<Vec<_>>>()?;
+        let proxies = workers.iter().map(|it| Proxy::start(it.port())).collect::<Result<_>>()?;
+        Self::join(workers, proxies, options)
+    }
+
+    fn join(
+        workers: Vec<PostgresServer>,
+        proxies: Vec<Proxy>,
+        options: &PostgresOptions,
+    ) -> Result<Self> {
         let coordinator = start_server(options)?;
         let port = coordinator.port();
         coordinator
             .sql(DATABASE, &format!("SELECT citus_set_coordinator_host('127.0.0.1', {port})"))?;
 
-        let workers = (0..workers).map(|_| start_server(options)).collect::<Result<Vec<_>>>()?;
-        for worker in &workers {
-            let port = worker.port();
-            coordinator.sql(DATABASE, &format!("SELECT citus_add_node('127.0.0.1', {port})"))?;
+        let citus = Self { coordinator, workers, proxies };
+        for worker in &citus.workers {
+            citus.sql(&format!("SELECT citus_add_node('127.0.0.1', {})", citus.port_of(worker)))?;
         }
-        Ok(Self { coordinator, workers })
+        Ok(citus)
+    }
+
+    /// Returns the port under which Citus knows a worker.
+    #[must_use]
+    pub fn port_of(&self, worker: &PostgresServer) -> u16 {
+        let mut pairs = self.workers.iter().zip(&self.proxies);
+        let proxy = pairs.find(|(candidate, _)| candidate.port() == worker.port());
+        proxy.map_or_else(|| worker.port(), |(_, proxy)| proxy.port())
     }
 
     /// Returns the URL with which the role `kv` connects to the coordinator.
@@ -65,7 +96,7 @@ impl CitusCluster {
             "SELECT 'k' || n FROM generate_series(1, 2000) AS n JOIN pg_dist_shard_placement \
              ON shardid = get_shard_id_for_distribution_column('kv', 'k' || n) \
              WHERE nodeport = {} ORDER BY n LIMIT {count}",
-            worker.port()
+            self.port_of(worker)
         ))?;
         Ok(keys.lines().map(String::from).collect())
     }

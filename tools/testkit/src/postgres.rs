@@ -119,12 +119,37 @@ impl PostgresServer {
     /// # Errors
     /// Returns an error if the copy fails or if either cluster fails to start.
     pub fn copy(&self) -> Result<Self> {
+        self.copy_with(|_| Ok(()))
+    }
+
+    /// Like [`Self::copy`], but the copy is a standby that every later commit waits for.
+    ///
+    /// # Errors
+    /// The same as for `copy`.
+    pub fn synchronous_standby(&self) -> Result<Self> {
+        let (dir, port) = (self.dir.display(), self.port);
+        let source = format!("primary_conninfo = 'host={dir} port={port} user=postgres'\n");
+        let standby = self.copy_with(|data| {
+            fs::write(data.join("postgresql.auto.conf"), source)?;
+            Ok(fs::write(data.join("standby.signal"), "")?)
+        })?;
+
+        self.sql("postgres", "ALTER SYSTEM SET synchronous_standby_names = '*'")?;
+        self.sql("postgres", "SELECT pg_reload_conf()")?;
+        wait_until("the standby to catch up", STARTUP_TIMEOUT, || {
+            Ok(self.sql("postgres", "SELECT sync_state FROM pg_stat_replication")? == "sync")
+        })?;
+        Ok(standby)
+    }
+
+    fn copy_with(&self, edit_data_dir: impl FnOnce(&Path) -> Result<()>) -> Result<Self> {
         self.stop()?;
         let dir = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
         chown_to_postgres(dir.path())?;
         let mut copy = as_postgres(Path::new("cp"))?;
         copy.arg("-a").arg(self.dir.join("data")).arg(dir.path());
         checked_stdout("cp", copy.output()?)?;
+        edit_data_dir(&dir.path().join("data"))?;
         self.restart()?;
         let (options, database_count) =
             (self.options.clone(), AtomicU32::new(self.database_count.load(Ordering::Relaxed)));

@@ -47,6 +47,8 @@ pub enum TrafficFlow {
     Delay(Duration),
     /// Delays the bytes by this much, without limiting the throughput.
     Latency(Duration),
+    /// Waits this long before forwarding a chunk that contains this text.
+    DelayText(&'static str, Duration),
     /// Holds the bytes until the flow changes, like a network that temporarily drops every packet.
     Hold,
     /// Discards the next bytes and closes their connection. Toward the client, this loses the
@@ -360,6 +362,11 @@ async fn forward(
                 sleep_until(due).await;
                 to.write_all(&bytes).await?;
             }
+            if let (TrafficFlow::DelayText(text, delay), Some(bytes)) = (flow, buffer.get(..read))
+                && bytes.windows(text.len()).any(|window| window == text.as_bytes())
+            {
+                tokio::time::sleep(delay).await;
+            }
             wait_for_flow(direction, client, &mut states).await?;
             match buffer.get(..read) {
                 Some(bytes) if !bytes.is_empty() => to.write_all(bytes).await?,
@@ -384,7 +391,9 @@ async fn wait_for_flow(
     loop {
         let flow = states.borrow_and_update().flow(direction, client);
         match flow {
-            TrafficFlow::Pass | TrafficFlow::Latency(_) => return Ok(()),
+            TrafficFlow::Pass | TrafficFlow::Latency(_) | TrafficFlow::DelayText(..) => {
+                return Ok(());
+            }
             TrafficFlow::Delay(delay) => {
                 tokio::time::sleep(delay).await;
                 return Ok(());

@@ -2,7 +2,7 @@
 //! `kvstore serve --storage postgres`.
 
 use clap::{Args, ValueEnum};
-use kvstore_postgres::DistributeOutcome;
+use kvstore_postgres::{DistributeOutcome, Routing};
 
 use crate::{
     exit::Exit,
@@ -15,6 +15,9 @@ use crate::{
 ///
 /// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other
 /// migrations are running.
+///
+/// With `--database-routing`, this also switches a Citus store to that routing. All nodes must be
+/// stopped for that step. Without the setting, the routing stays as it is.
 #[derive(Debug, Args)]
 pub(super) struct MigrateCommand {
     #[command(flatten)]
@@ -83,6 +86,15 @@ impl MigrateCommand {
         output::print((summary + distribution_note).as_bytes())?;
         if self.enable_field_ttls {
             output::print(b"field TTLs are enabled\n")?;
+        }
+
+        if let Some(routing) = settings.database.routing()
+            && database::switch_routing(&settings)?
+        {
+            output::print(match routing {
+                Routing::Workers => b"requests are routed to the workers now\n",
+                Routing::Coordinator => b"requests are routed to the coordinator now\n",
+            })?;
         }
 
         if let Some(state) = self.changes {

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, distribute_postgres,
-    enable_postgres_field_ttls, examine_postgres, migrate_postgres, open_cached, open_postgres,
-    switch_postgres_feed,
+    CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, WorkerRoute,
+    distribute_postgres, enable_postgres_field_ttls, examine_postgres, examine_postgres_routing,
+    migrate_postgres, open_cached, open_postgres, switch_postgres_feed, switch_postgres_routing,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -54,6 +54,11 @@ pub(crate) fn switch_feed(settings: &ServerSettings, is_on: bool) -> anyhow::Res
     run_blocking(settings, switch_postgres_feed(config(settings)?, is_on))
 }
 
+/// Changes a migrated store to the routing of the settings. Returns `false` if it already had it.
+pub(crate) fn switch_routing(settings: &ServerSettings) -> anyhow::Result<bool> {
+    run_blocking(settings, switch_postgres_routing(config(settings)?))
+}
+
 fn run_blocking<T>(
     settings: &ServerSettings,
     operation: impl Future<Output = Result<T, OpenError>>,
@@ -70,6 +75,11 @@ pub(crate) async fn examine(settings: &ServerSettings) -> anyhow::Result<(String
     let config = config(settings)?;
     let facts = examine_postgres(&config).await.map_err(|error| open_error(settings, &error))?;
     Ok((config.display_address(), facts))
+}
+
+/// Returns the workers to which a node would send requests, or the reason why it would not start.
+pub(crate) async fn examine_routing(settings: &ServerSettings) -> anyhow::Result<Vec<WorkerRoute>> {
+    Ok(examine_postgres_routing(&config(settings)?).await?)
 }
 
 /// Builds the connection configuration from the settings.

@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_postgres::{DatabaseParts, MigrationPolicy, PoolingMode, PostgresConfig};
+use kvstore_postgres::{DatabaseParts, MigrationPolicy, PoolingMode, PostgresConfig, Routing};
 use kvstore_storage::OpenError;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
@@ -42,6 +42,14 @@ pub(crate) struct DatabaseSettings {
     #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     database_pooling: String,
+
+    /// Where a node sends requests on Citus [default: coordinator]
+    ///
+    /// With `workers`, requests for one shard go directly to its worker, so the coordinator does not
+    /// limit the throughput. The setting must match the store, which `kvstore migrate` switches while
+    /// all nodes are stopped. It cannot be combined with transaction pooling or a Redis cache.
+    #[arg(long, env = "KVSTORE_DATABASE_ROUTING", value_name = "TARGET", help_heading = POSTGRES)]
+    database_routing: Option<RoutingSetting>,
 
     /// Whether to migrate the schema at startup
     ///
@@ -95,6 +103,13 @@ pub(crate) enum MigrateSetting {
     Check,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RoutingSetting {
+    Coordinator,
+    Workers,
+}
+
 impl DatabaseSettings {
     /// Builds the connection configuration.
     pub(crate) fn config(&self) -> Result<PostgresConfig, OpenError> {
@@ -105,6 +120,7 @@ impl DatabaseSettings {
 
         config.connections = self.database_connections;
         config.pooling = self.database_pooling.parse().unwrap_or_default();
+        config.routing = self.routing().unwrap_or_default();
         config.migrate = match self.migrate {
             MigrateSetting::Run => MigrationPolicy::Run,
             MigrateSetting::Check => MigrationPolicy::Check,
@@ -114,6 +130,14 @@ impl DatabaseSettings {
 
     pub(crate) const fn connections_max(&self) -> usize {
         self.database_connections
+    }
+
+    /// Returns `None` if the setting is absent.
+    pub(crate) fn routing(&self) -> Option<Routing> {
+        self.database_routing.map(|setting| match setting {
+            RoutingSetting::Coordinator => Routing::Coordinator,
+            RoutingSetting::Workers => Routing::Workers,
+        })
     }
 
     pub(crate) const fn migrate(&self) -> MigrateSetting {
@@ -163,6 +187,29 @@ impl DatabaseSettings {
             StorageBackend::Embedded => self.check_no_database_is_set(),
             StorageBackend::Postgres => self.check_database_is_set_once(),
         }
+    }
+
+    pub(super) fn check_routing(
+        &self,
+        storage: StorageBackend,
+        has_cache: bool,
+    ) -> anyhow::Result<()> {
+        if self.routing() != Some(Routing::Workers) {
+            return Ok(());
+        }
+
+        let conflict = if matches!(storage, StorageBackend::Embedded) {
+            "embedded storage; it needs --storage postgres and Citus"
+        } else if self.database_pooling.parse().ok() == Some(PoolingMode::Transaction) {
+            "--database-pooling transaction, because the node needs its own sessions on the workers"
+        } else if has_cache {
+            "a Redis cache (REDIS_URL), because writes on the workers would bypass its safeguards"
+        } else {
+            return Ok(());
+        };
+        bail!(
+            "--database-routing workers (KVSTORE_DATABASE_ROUTING) cannot be used with {conflict}"
+        );
     }
 
     fn check_no_database_is_set(&self) -> anyhow::Result<()> {

@@ -94,6 +94,7 @@ impl ServerSettings {
     /// Validates the settings.
     fn check(&self) -> anyhow::Result<()> {
         self.database.check(self.storage)?;
+        self.database.check_routing(self.storage, self.cache.config().is_some())?;
         self.tls.check()?;
         // These two methods validate the list of nodes. Their results are not needed here.
         self.other_nodes()?;

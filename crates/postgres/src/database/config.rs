@@ -32,6 +32,14 @@ pub enum MigrationPolicy {
     Check,
 }
 
+/// Where a node sends the requests for single keys, if Citus has distributed the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Routing {
+    #[default]
+    Coordinator,
+    Workers,
+}
+
 /// How much of the change log is kept.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FeedRetention {
@@ -48,6 +56,8 @@ pub struct PostgresConfig {
     pub connections: usize,
     /// The mode of the connection pooler in front of the database, if there is one.
     pub pooling: PoolingMode,
+    /// This must match the store. Routing to workers needs session pooling and no Redis cache.
+    pub routing: Routing,
     pub migrate: MigrationPolicy,
     /// The memory budget for in-flight requests, from which reads reserve memory.
     pub budget: Budget,
@@ -161,6 +171,7 @@ impl PostgresConfig {
             },
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
             pooling: PoolingMode::Session,
+            routing: Routing::Coordinator,
             migrate: MigrationPolicy::Run,
             budget: Budget::default(),
             reclaim_every: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),

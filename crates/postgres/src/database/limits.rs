@@ -102,6 +102,18 @@ pub(crate) const WORKER_CHECK_INTERVAL_SWEEPS: u32 = 2;
 pub(crate) const WORKER_CONNECT_MS_MAX: u64 = 2_000;
 /// The timeout for the whole check.
 pub(crate) const WORKER_CHECK_MS_MAX: u64 = 5_000;
+/// How often a node that routes to workers reloads its map of the shards.
+pub(crate) const SHARD_MAP_RELOAD_MS: u64 = 1_000;
+/// A misrouted request causes an earlier reload, but only this long after the previous one.
+pub(crate) const SHARD_MAP_PAUSE_MS: u64 = 20;
+/// The maximum number of revisions that such a node allocates in advance.
+pub(crate) const REVISION_BLOCK_MAX: usize = 1_024;
+/// How long it may use them. A key whose tombstone has been removed could otherwise get a lower
+/// revision than it once had.
+pub(crate) const REVISION_BLOCK_MS_MAX: u64 = 1_000;
+/// A switch of the routing watches the nodes' heartbeats for this long, which is more than their
+/// interval.
+pub(crate) const HEARTBEAT_WATCH_MS: u64 = 4_000;
 /// The maximum number of recently expired entries that one statement confirms as unchanged. A
 /// reader must do so before it reports them as missing, because a writer may still be updating one.
 pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;

@@ -14,6 +14,7 @@
 //!
 //! | Folder | Contents |
 //! |---|---|
+//! | `routing` | Sending requests directly to the workers of Citus |
 //! | `reads`, `writes`, `feed`, `diagnostics` | The operations |
 //! | `expiry` | Hiding expired entries, and reclaiming their rows |
 //! | `pool` | The open connections, and what they have learned about the database |
@@ -62,25 +63,29 @@ mod limits;
 mod pool;
 mod reads;
 mod revisions;
+mod routing;
 mod rows;
 mod schema;
 mod statements;
 mod store;
 mod store_clock;
+mod table;
 mod writes;
 
 pub use self::{
-    config::{DatabaseParts, MigrationPolicy, PostgresConfig},
+    config::{DatabaseParts, MigrationPolicy, PostgresConfig, Routing},
     diagnostics::{
         citus_workers::{CitusWorker, WorkerFacts},
         examine::DatabaseFacts,
     },
     pool::pooling_mode::{PoolingError, PoolingMode},
+    routing::examine::WorkerRoute,
     schema::{REQUIRED_SCHEMA, distribute::DistributeOutcome},
     statements::row_security::HIDDEN_ROWS_ADVICE,
 };
 pub(crate) use self::{
     diagnostics::examine::examine,
+    routing::{examine::examine_routing, switch::switch_routing},
     schema::{SchemaGoal, distribute::distribute, feed_switch::switch_feed, migrate},
     store::PostgresStore,
     store_clock::TimeSource,

@@ -37,6 +37,9 @@ use super::{
     rows::{self, CLOCK_SEQUENCE, CLOCK_SERVER, bigint},
 };
 
+/// The column of `allocate_revisions.sql` that contains the new revisions.
+const ALLOCATED_REVISIONS: usize = 4;
+
 /// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
 /// the sequence. The OID changes when a dump is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,4 +173,13 @@ async fn skip_revisions(
 
     connection.client.batch_execute("COMMIT").await?;
     Ok(SkipResponse { skipped_to, clock })
+}
+
+/// Returns the revisions in a row of `allocate_revisions.sql`, in ascending order. A shard has none.
+pub(super) fn allocated_revisions(allocation: &Row) -> Result<Vec<Revision>, StoreError> {
+    let numbers: Option<Vec<i64>> = rows::column(allocation, ALLOCATED_REVISIONS)?;
+    let mut revisions: Vec<_> =
+        numbers.into_iter().flatten().map(|number| Revision(number.unsigned_abs())).collect();
+    revisions.sort_unstable();
+    Ok(revisions)
 }

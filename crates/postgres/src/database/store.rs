@@ -18,28 +18,25 @@ use kvstore_types::{
 
 use super::{
     background::BackgroundTask,
-    config::PostgresConfig,
+    config::{PostgresConfig, Routing},
     diagnostics::{
         citus_workers::WorkerMonitor,
         startup::{FirstContact, connect_and_check},
         statistics::DatabaseStatistics,
     },
-    expiry::{confirmation::ExpiryConfirmer, sweeper::Sweeper},
+    expiry::{saved_time::SavedTime, sweeper::Sweeper},
     feed::{ChangeFeed, FeedTrimmer},
     fence::FenceTables,
     field_ttls::{FieldTtlMonitor, check_field_ttls},
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::{ConnectionPool, availability::NO_STANDBY},
-    reads::{
-        range::RangeReader,
-        several_keys::{MultiKeyReader, ReadSource},
-        single_key::KeyReader,
-        snapshot::Snapshots,
-    },
+    reads::{range::RangeReader, several_keys::ReadSource, snapshot::Snapshots},
     revisions::RevisionSequence,
+    routing::router::Router,
     statements::row_security::HIDDEN_ROWS,
     store_clock::{PostgresStoreClock, TimeSource},
-    writes::{group::GroupWriter, key_locks::KeyLocks, queue::WriteQueue, restore::Restorer},
+    table::{Table, TableContext},
+    writes::restore::Restorer,
 };
 use crate::boot_instant::BootInstant;
 
@@ -56,14 +53,13 @@ pub(crate) struct PostgresStore {
     statistics: Arc<DatabaseStatistics>,
     fence: FenceTables,
 
-    key_reader: Arc<KeyReader>,
-    multi_key_reader: Arc<MultiKeyReader>,
+    table: Arc<Table>,
+    /// Set if requests for named keys go to the workers of Citus instead of `table`.
+    router: Option<Arc<Router>>,
     range_reader: Arc<RangeReader>,
     snapshots: Snapshots,
 
     restorer: Arc<Restorer>,
-    key_locks: Arc<KeyLocks>,
-    queue: WriteQueue,
     feed: ChangeFeed,
     maintenance: Vec<BackgroundTask>,
 }
@@ -86,62 +82,73 @@ impl PostgresStore {
             check_sequence_and_clock(&pool, &clock, &revisions).await;
         }
 
-        let mut store = Self::start(pool, clock, revisions, &config);
-        store.maintenance = store.start_maintenance(&config);
+        let saved_time = Arc::new(SavedTime::new(&pool, &clock));
+        let context =
+            Arc::new(TableContext { config, main_pool: pool, clock, saved_time, revisions });
+        let mut store = Self::start(&context);
+        if let Some(router) = &store.router
+            && first_contact == FirstContact::Connected
+        {
+            router.load_first_map().await?;
+        }
+
+        store.maintenance = store.start_maintenance(&context.config);
         Ok(Arc::new(store))
     }
 
     /// Creates the parts that serve requests, and starts their tasks.
-    fn start(
-        pool: Arc<ConnectionPool>,
-        clock: Arc<PostgresStoreClock>,
-        revisions: Arc<RevisionSequence>,
-        config: &PostgresConfig,
-    ) -> Self {
+    fn start(context: &Arc<TableContext>) -> Self {
+        let TableContext { config, main_pool: pool, clock, revisions, .. } = &**context;
         let budget = &config.budget;
-        let confirmer = Arc::new(ExpiryConfirmer::new(&pool, &clock));
-        let key_reader = Arc::new(KeyReader::new(&pool, &clock, &confirmer, budget));
-        let multi_key_reader = Arc::new(MultiKeyReader::new(&pool, &clock, &confirmer, budget));
-        let range_reader =
-            Arc::new(RangeReader::new(&pool, &clock, &confirmer, budget, &revisions, &key_reader));
 
-        let key_locks = Arc::new(KeyLocks::new(&pool));
-        let writer = GroupWriter::new(&pool, &clock, &revisions, &key_locks, config);
+        let router = (config.routing == Routing::Workers).then(|| Router::start(context));
+        let table = match &router {
+            Some(router) => Arc::clone(router.coordinator()),
+            None => Arc::new(Table::start(pool, context, None)),
+        };
+        let Table { confirmer, key_reader, multi_key_reader, .. } = &*table;
+        let range_reader =
+            Arc::new(RangeReader::new(pool, clock, confirmer, budget, revisions, key_reader));
+
         Self {
-            queue: WriteQueue::start(writer, &pool, &key_locks, config.write_max),
-            feed: ChangeFeed::start(&pool, budget),
-            restorer: Arc::new(Restorer::new(&pool, &clock, &revisions, config.arrival_max)),
-            snapshots: Snapshots::new(&pool, &multi_key_reader, &range_reader),
-            statistics: Arc::new(DatabaseStatistics::new(&pool, &revisions)),
-            fence: FenceTables::new(&pool, &clock),
+            feed: ChangeFeed::start(pool, budget),
+            restorer: Arc::new(Restorer::new(pool, clock, revisions, config.arrival_max)),
+            snapshots: Snapshots::new(pool, multi_key_reader, &range_reader),
+            statistics: Arc::new(DatabaseStatistics::new(pool, revisions)),
+            fence: FenceTables::new(pool, clock),
             maintenance: Vec::new(),
-            key_locks,
-            key_reader,
-            multi_key_reader,
+            table,
+            router,
             range_reader,
-            pool,
-            clock,
-            revisions,
+            pool: Arc::clone(pool),
+            clock: Arc::clone(clock),
+            revisions: Arc::clone(revisions),
         }
     }
 
     /// Starts the periodic jobs, unless the configuration disables them.
     fn start_maintenance(&self, config: &PostgresConfig) -> Vec<BackgroundTask> {
-        let Some(every) = config.reclaim_every else { return Vec::new() };
+        let mut tasks = self.router.as_ref().map(Router::start_tasks).unwrap_or_default();
+        let Some(every) = config.reclaim_every else { return tasks };
 
         let pool = &self.pool;
-        let sweeper = Sweeper::new(pool, &self.clock, config.idempotency_bytes);
         let trimmer = FeedTrimmer::new(pool, &self.feed, config.changes_kept);
         let statistics = Arc::clone(&self.statistics);
         let monitor = WorkerMonitor(Arc::clone(pool));
-
-        vec![
-            BackgroundTask::repeat(pool, every, sweeper),
+        tasks.extend([
             BackgroundTask::repeat(pool, every, trimmer),
             BackgroundTask::repeat(pool, every, FieldTtlMonitor(Arc::clone(pool))),
             BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, statistics),
             BackgroundTask::repeat(pool, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
-        ]
+        ]);
+
+        // With a router, each shard has its own sweeper.
+        if self.router.is_none() {
+            let gauges = Arc::default();
+            let sweeper = Sweeper::new(pool, pool, &self.clock, &gauges, config.idempotency_bytes);
+            tasks.push(BackgroundTask::repeat(pool, every, sweeper));
+        }
+        tasks
     }
 
     async fn restore_in_task(
@@ -149,12 +156,12 @@ impl PostgresStore {
         batch: Arc<RestoreBatch>,
         guard: Option<Box<dyn CacheWriteGuard>>,
     ) -> Result<RestoreOutcome, StoreError> {
-        if self.queue.is_stopping() {
+        if self.table.queue.is_stopping() {
             return Err(RejectionReason::ShuttingDown.into());
         }
 
         let restorer = Arc::clone(&self.restorer);
-        let until = BootInstant::now().after(self.queue.write_max());
+        let until = BootInstant::now().after(self.table.queue.write_max());
 
         // Use a separate task, so that a canceled caller cannot interrupt a commit.
         let restoring = tokio::spawn(async move {
@@ -167,7 +174,11 @@ impl PostgresStore {
             restored
         });
 
-        restoring.await.map_err(|error| RejectionReason::StoreFailed.outcome_unknown(error))?
+        let restored = restoring.await;
+        if let Some(router) = &self.router {
+            router.discard_revisions().await;
+        }
+        restored.map_err(|error| RejectionReason::StoreFailed.outcome_unknown(error))?
     }
 }
 
@@ -199,7 +210,15 @@ impl BackingStore for PostgresStore {
         batch: Arc<WriteBatch>,
         guard: Box<dyn CacheWriteGuard>,
     ) -> Result<Outcome, StoreError> {
-        self.queue.submit(batch, Some(guard)).await
+        let Some(router) = &self.router else {
+            return self.table.queue.submit(batch, Some(guard)).await;
+        };
+
+        // No node of such a store has a cache, so the guard need not follow the write closely.
+        guard.begin();
+        let result = router.write(batch).await;
+        guard.conclude(&result);
+        result
     }
 
     async fn restore_guarded(
@@ -219,15 +238,18 @@ impl Store for PostgresStore {
         projection: Projection,
         _: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        self.key_reader.read(key, projection).await
+        match &self.router {
+            Some(router) => Box::pin(router.read(key, projection)).await,
+            None => self.table.key_reader.read(key, projection).await,
+        }
     }
 
     async fn read_many(
         &self,
         keys: &[Key],
-        _: Consistency,
+        consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.multi_key_reader.read(keys, keys.len(), ReadSource::Pool).await
+        self.read_values_and_headers(keys, keys.len(), consistency).await
     }
 
     async fn read_values_and_headers(
@@ -236,7 +258,10 @@ impl Store for PostgresStore {
         value_count: usize,
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.multi_key_reader.read(keys, value_count, ReadSource::Pool).await
+        match &self.router {
+            Some(router) => Box::pin(router.read_many(keys, value_count)).await,
+            None => self.table.multi_key_reader.read(keys, value_count, ReadSource::Pool).await,
+        }
     }
 
     async fn read_range(
@@ -252,11 +277,17 @@ impl Store for PostgresStore {
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        self.queue.submit(batch, None).await
+        match &self.router {
+            Some(router) => router.write(batch).await,
+            None => self.table.queue.submit(batch, None).await,
+        }
     }
 
     async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
-        self.key_locks.acquire(keys).await
+        match &self.router {
+            Some(router) => router.lock_keys(keys).await,
+            None => self.table.key_locks.acquire(keys).await,
+        }
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
@@ -295,15 +326,23 @@ impl Store for PostgresStore {
         self.revisions.sample_last_allocated().await.map(Revision)
     }
 
+    fn has_shards(&self) -> bool {
+        self.router.is_some()
+    }
+
+    fn shard_of(&self, key: &Key) -> u64 {
+        self.router.as_ref().map_or(0, |router| router.shard_of(key))
+    }
+
     fn capabilities(&self) -> StoreCapabilities {
         StoreCapabilities {
             store_wide_order: false,
-            common_snapshot: !self.pool.features().is_distributed(),
+            common_snapshot: !self.pool.features().is_distributed() && self.router.is_none(),
         }
     }
 
     fn status(&self) -> StoreStatus {
-        let state = if self.queue.is_stopping() {
+        let state = if self.table.queue.is_stopping() {
             StoreState::Stopping
         } else {
             self.pool.availability().state()
@@ -346,7 +385,10 @@ impl Store for PostgresStore {
     }
 
     async fn reject_waiting_writes(&self) {
-        self.queue.reject_waiting();
+        self.table.queue.reject_waiting();
+        if let Some(router) = &self.router {
+            router.reject_waiting_writes();
+        }
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
@@ -354,7 +396,10 @@ impl Store for PostgresStore {
             task.stop();
         }
         self.feed.stop();
-        self.queue.stop().await;
+        match &self.router {
+            Some(router) => router.stop().await,
+            None => self.table.queue.stop().await,
+        }
         Ok(())
     }
 

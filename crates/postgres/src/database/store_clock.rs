@@ -107,7 +107,10 @@ impl PostgresStoreClock {
         let sent_at = BootInstant::now();
         let row = retried!(pool, pooled => pooled.query_one(&pooled.statements.clock, &[]))?;
 
-        self.observe_clock(rows::column(&row, CLOCK_MICROS)?, sent_at);
+        // The clocks of Citus workers differ slightly, so the estimate follows only the coordinator.
+        if !pool.is_for_shard() {
+            self.observe_clock(rows::column(&row, CLOCK_MICROS)?, sent_at);
+        }
         pool.record_writable(rows::column(&row, CLOCK_IS_WRITABLE)?);
         Ok(row)
     }

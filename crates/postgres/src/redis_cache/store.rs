@@ -183,6 +183,14 @@ impl Store for CachedStore {
         self.backing_store().latest_revision().await
     }
 
+    fn has_shards(&self) -> bool {
+        self.backing_store().has_shards()
+    }
+
+    fn shard_of(&self, key: &Key) -> u64 {
+        self.backing_store().shard_of(key)
+    }
+
     fn capabilities(&self) -> StoreCapabilities {
         self.backing_store().capabilities()
     }

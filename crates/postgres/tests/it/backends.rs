@@ -3,6 +3,7 @@
 use kvstore_conformance::{
     PERSISTENCE_CLAUSES, run_large_cases, run_sample, run_suite, unproven_store_clauses,
 };
+use kvstore_postgres::Routing;
 
 use crate::{
     cache::conformance::CachedMemory,
@@ -103,4 +104,18 @@ fn distributed_postgres_conforms_with_eager_reclamation() {
 #[test]
 fn postgres_conforms_at_the_scan_limits() {
     run_large_cases(&PostgresFixture::fixture);
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn coordinator_conforms_on_citus() {
+    let report = run_suite(&|| PostgresFixture::on_citus(Routing::Coordinator));
+    assert_eq!(unproven_store_clauses(&report), UNSUPPORTED_WHEN_DISTRIBUTED);
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn routing_to_workers_conforms_on_citus() {
+    let report = run_suite(&|| PostgresFixture::on_citus(Routing::Workers));
+    assert_eq!(unproven_store_clauses(&report), ["C26", "C30", "C36"]);
 }

@@ -14,11 +14,11 @@ use std::{
 use async_trait::async_trait;
 use kvstore_conformance::{CaseError, EAGER_RECLAIM_INTERVAL, Fixture, START};
 use kvstore_postgres::{
-    CacheConfig, PoolingMode, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
-    open_postgres_with_clock,
+    CacheConfig, PoolingMode, PostgresConfig, Routing, distribute_postgres, migrate_postgres,
+    open_cached, open_postgres_with_clock, switch_postgres_routing,
 };
 use kvstore_storage::{ManualClock, Store, TimeLimits};
-use kvstore_testkit::{PgBouncer, PoolMode};
+use kvstore_testkit::{CitusCluster, PgBouncer, PoolMode, PostgresOptions};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_postgres::NoTls;
 
@@ -31,7 +31,7 @@ const DATABASE_URL_VAR: &str = "KVSTORE_TEST_DATABASE_URL";
 /// Drops everything that kvstore creates in a database.
 const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, \
     kv_fence_nodes, kv_changes, kv_commits, refinery_schema_history; DROP SEQUENCE IF EXISTS \
-    kv_revision, kv_change_steps; DROP FUNCTION IF EXISTS kv_capture, kv_advance";
+    kv_revision, kv_change_steps; DROP FUNCTION IF EXISTS kv_capture, kv_advance, kv_enter";
 
 /// Empties a test database for reuse, because creating a database and its tables takes longer than
 /// most cases.
@@ -56,6 +56,8 @@ pub(crate) struct PostgresFixture {
     is_pooled: bool,
     /// Whether the table is made to look distributed.
     is_distributed: bool,
+    /// The routing on a real Citus cluster, if the case runs on one.
+    citus_routing: Option<Routing>,
     clock: Arc<ManualClock>,
     opened: Mutex<Option<OpenedStore>>,
 }
@@ -68,7 +70,7 @@ struct OpenedStore {
 enum ConformanceDatabase {
     /// A dedicated database on the test server.
     Dedicated { server: Arc<kvstore_testkit::PostgresServer>, url: String, looks_distributed: bool },
-    /// The external database, which cases use one at a time.
+    /// The external database or the Citus cluster, which cases use one at a time.
     External { url: String, _lock: OwnedMutexGuard<()> },
 }
 
@@ -122,6 +124,31 @@ impl ConformanceDatabase {
             database.fake_citus_catalog().await?;
         }
         Ok(database)
+    }
+
+    /// Gives the case new tables on the Citus cluster that all cases share.
+    async fn acquire_citus(routing: Routing) -> Result<Self, CaseError> {
+        const END_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid, 10000)) \
+            FROM pg_stat_activity WHERE application_name = 'kvstore'";
+        static CITUS: std::sync::LazyLock<(CitusCluster, Arc<Mutex<()>>)> =
+            std::sync::LazyLock::new(|| {
+                let options = PostgresOptions::with_settings(&[("citus.shard_count", "4")]);
+                (CitusCluster::start(2, &options).expect("a cluster"), Arc::default())
+            });
+
+        let (citus, lock) = blocking(|| Ok(&*CITUS)).await?;
+        let lock = Arc::clone(lock).lock_owned().await;
+        for server in citus.servers() {
+            execute(&server.url("postgres"), &[END_SESSIONS]).await?;
+        }
+        let url = citus.url();
+        execute(&url, &["SET citus.multi_shard_modify_mode = 'sequential'", DROP_TABLES]).await?;
+
+        let mut config = PostgresConfig::from_url(&url)?;
+        config.routing = routing;
+        distribute_postgres(config.clone()).await?;
+        switch_postgres_routing(config).await?;
+        Ok(Self::External { url, _lock: lock })
     }
 
     fn url(&self) -> &str {
@@ -230,9 +257,22 @@ impl PostgresFixture {
         Arc::new(Self { is_distributed: true, ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
     }
 
+    /// Returns a fixture on a real Citus cluster that reclaims expired entries eagerly.
+    pub(crate) fn on_citus(routing: Routing) -> Arc<dyn Fixture> {
+        Arc::new(Self { citus_routing: Some(routing), ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
+    }
+
     fn new(reclaim_every: Option<Duration>, cache: Option<PooledRedis>) -> Self {
         let (clock, opened) = (Arc::new(ManualClock::at(START)), Mutex::new(None));
-        Self { reclaim_every, cache, is_pooled: false, is_distributed: false, clock, opened }
+        Self {
+            reclaim_every,
+            cache,
+            is_pooled: false,
+            is_distributed: false,
+            citus_routing: None,
+            clock,
+            opened,
+        }
     }
 
     /// Returns a fixture with a dedicated Redis cache.
@@ -244,6 +284,7 @@ impl PostgresFixture {
         let mut config = self.config(url)?;
         config.reclaim_every = self.reclaim_every;
         config.time_limits = TimeLimits::LONG;
+        config.routing = self.citus_routing.unwrap_or_default();
         let store = open_postgres_with_clock(config, self.clock.clone()).await?;
         let Some(redis) = &self.cache else { return Ok(store) };
         let config = CacheConfig { times: conformance_times(), ..CacheConfig::new(redis.url()) };
@@ -279,6 +320,8 @@ impl PostgresFixture {
 impl Fixture for PostgresFixture {
     fn name(&self) -> &str {
         match &self.cache {
+            _ if self.citus_routing == Some(Routing::Workers) => "Citus, routed to its workers",
+            _ if self.citus_routing.is_some() => "Citus",
             _ if self.is_pooled => "postgres through PgBouncer",
             _ if self.is_distributed => "postgres without a common snapshot, reclaiming eagerly",
             Some(_) => "postgres + cache",
@@ -296,11 +339,11 @@ impl Fixture for PostgresFixture {
             // The pooled and distributed fixtures never use the external database, because the
             // pooler is in front of the test server and the external database must not be modified
             // to look distributed.
-            let database = ConformanceDatabase::acquire(
-                self.is_pooled || self.is_distributed,
-                self.is_distributed,
-            )
-            .await?;
+            let is_dedicated = self.is_pooled || self.is_distributed;
+            let database = match self.citus_routing {
+                Some(routing) => ConformanceDatabase::acquire_citus(routing).await?,
+                None => ConformanceDatabase::acquire(is_dedicated, self.is_distributed).await?,
+            };
             *opened = Some(OpenedStore { database, store: None });
         }
         let opened = opened.as_mut().expect("the database was just created");

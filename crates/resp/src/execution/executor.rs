@@ -21,6 +21,7 @@ use super::{
     patches::{apply_patch, equivalent_patch},
     reads::{ReadSlice, Reader, SliceOutput, may_succeed_alone},
     removals::{delete_in_batches, remove_in_batches},
+    shards::count_sharing_commit,
     transaction::TransactionPlan,
     work_stack::{ExecutionMode, PendingWork, WorkStack},
 };
@@ -210,6 +211,15 @@ impl<'a> Executor<'a> {
             let Self { context, client, abandonment, .. } = self;
             let deletion = delete_in_batches(*context, client, call, abandonment, is_disconnected);
             return Progress::one(Box::pin(deletion).await);
+        }
+
+        let service = &self.context.node.service;
+        if operations.len() > 1 && service.has_shards() {
+            let count = count_sharing_commit(&operations, self.client.database, service);
+            if count < operations.len() {
+                self.schedule_ranges(&operations, [0..count, count..operations.len()]);
+                return Progress::Rescheduled;
+            }
         }
 
         let shape = Shape::of(&operations);

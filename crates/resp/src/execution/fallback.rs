@@ -34,6 +34,8 @@ pub(crate) enum Obstacle {
     LargeValues,
     /// A pipeline has a flush, whose undo would reverse the whole commit.
     Flush,
+    /// The unrelated operations of a pipeline have turned out to need several shards.
+    SeveralShards,
     /// A forwarded transaction must run on the node of its client.
     NeedsOrigin,
     /// The leader does not have a script that `EVALSHA` names.
@@ -87,12 +89,14 @@ impl Shape {
 
     /// Returns the fallback for a transaction that has applied nothing.
     ///
-    /// For a single operation, the obstacle is always a conflict. `LargeValues` and `Flush` arise
-    /// only in pipelines. `NeedsOrigin` and `ScriptMissing` never get here, because a follower
+    /// For a single operation, the obstacle is always a conflict. `LargeValues`, `Flush` and
+    /// `SeveralShards` arise only in pipelines. `NeedsOrigin` and `ScriptMissing` never get here, because a follower
     /// reacts to them by running the transaction itself.
     fn fallback_for_obstacle(self, obstacle: Obstacle) -> Fallback {
         match self {
-            Self::Pipeline if obstacle == Obstacle::Flush => Fallback::OneByOne,
+            Self::Pipeline if matches!(obstacle, Obstacle::Flush | Obstacle::SeveralShards) => {
+                Fallback::OneByOne
+            }
             Self::Pipeline => Fallback::Halve,
             Self::Patchable => Fallback::Patch,
             Self::RangeRemoval | Self::Other => Fallback::Fail(RejectionReason::Contention.into()),

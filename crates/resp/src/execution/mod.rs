@@ -17,6 +17,7 @@ mod peer_requests;
 mod prefetch;
 mod reads;
 mod removals;
+mod shards;
 mod transaction;
 mod work_stack;
 

@@ -25,6 +25,7 @@ use super::{
     forwarding::{Follower, StepResult},
     operation::{CommandResults, Operation, Operations},
     prefetch::prefetch_members,
+    shards::count_related,
 };
 use crate::{
     commands::COMMAND_TABLE,
@@ -257,6 +258,7 @@ impl TransactionPlan {
                 Some(RemovalBatch { elements_left, is_incomplete: false, indexes: None });
         }
 
+        let database = context.client.database;
         let results = self.run_operations(context, end)?;
 
         // A flush, such as `FLUSHDB` in a script, must not share its transaction with other
@@ -269,6 +271,14 @@ impl TransactionPlan {
         // Write the cached hashes to the view, so that the commit includes them. If the commands
         // have only removed data, mark the transaction so that a full disk does not stop it.
         context.state.hashes.evict_all(context.view)?;
+        if self.operations.len() > 1
+            && context.view.spans_shards()
+            && count_related(&self.operations, database) < self.operations.len()
+        {
+            // Even the check of the reads would span shards.
+            context.view.give_up();
+            return Err(NotApplied(Obstacle::SeveralShards));
+        }
         if !context.state.effects.has_added() {
             context.view.mark_as_removal();
         }

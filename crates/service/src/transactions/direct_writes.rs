@@ -47,7 +47,7 @@ impl Session<'_> {
     /// Returns `false` without writing anything if the puts need a transaction. That is the case if
     /// a key is locked, because bypassing the lock could starve its holder. It is also the case if
     /// a put must be rejected individually, or if a key under `pubsub:` must be stored without
-    /// publishing it. For `is_divisible`, see [`crate::TransactionSpec::is_divisible`].
+    /// publishing it, or if separate commands would form a batch that spans shards. For `is_divisible`, see [`crate::TransactionSpec::is_divisible`].
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -65,6 +65,9 @@ impl Session<'_> {
 
         items.extend(names.iter().filter_map(|name| name.to_item(&*self.store)));
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
+        if is_divisible && self.store.spans_shards(&batch) {
+            return Ok(false);
+        }
 
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
         self.write_ignoring_locks(&Arc::new(batch), claim).await?;

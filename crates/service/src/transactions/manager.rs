@@ -10,7 +10,7 @@ use kvstore_types::{Key, limits::TRANSACTION_KEYS_MAX};
 use tokio::sync::oneshot;
 
 use super::{
-    group::{TransactionGroup, take_combined, watch_lock_queue},
+    group::{TransactionGroup, combine_arrivals, watch_lock_queue},
     key_locks::{LockOutcome, LockRequest as _},
     spec::TransactionSpec,
     transaction::{
@@ -164,11 +164,10 @@ impl TransactionManager {
         // first.
         tokio::task::yield_now().await;
 
-        let mut transactions = self.service.transactions.arrivals.take();
-        while !transactions.is_empty() {
-            let combined = take_combined(&mut transactions);
-            TransactionGroup::new(&self.service, combined, GroupKind::Combined).spawn();
-        }
+        let transactions = self.service.transactions.arrivals.take();
+        combine_arrivals(transactions, &*self.service.store, |kind, transactions| {
+            TransactionGroup::new(&self.service, transactions, kind).spawn();
+        });
     }
 }
 

@@ -387,6 +387,8 @@ fn outcome_after_rollback(
         Some(Interruption::NeedsThread) => Some(AttemptOutcome::NeedsThread),
         Some(Interruption::ReadFailed(error)) => Some(AttemptOutcome::Failed(error)),
         Some(Interruption::CutShort) => Some(AttemptOutcome::Invalidated),
+        // The closure's error is its result, and needs no commit.
+        Some(Interruption::GaveUp) => Some(AttemptOutcome::Committed),
         None if time_limit.is_some_and(|limit| Instant::now() >= limit) => {
             Some(AttemptOutcome::TooSlow)
         }

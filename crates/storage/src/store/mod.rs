@@ -10,6 +10,7 @@ pub(crate) mod backing_store;
 pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
+pub(crate) mod destination;
 pub(crate) mod key_lock;
 pub(crate) mod maintenance;
 pub(crate) mod snapshot;
@@ -25,8 +26,8 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClusterNode, Maintenance, SkippedTime, SpaceClass, StoreCapabilities, StoreKeyLock,
-    StoreSnapshot, StoreStatus, error::StoreError, memory::budget::ReservedRead,
+    ClusterNode, Destination, Maintenance, SkippedTime, SpaceClass, StoreCapabilities,
+    StoreKeyLock, StoreSnapshot, StoreStatus, error::StoreError, memory::budget::ReservedRead,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -228,6 +229,18 @@ pub trait Store: Send + Sync + 'static {
         Ok(self.applied_revision())
     }
 
+    /// Returns whether the store sends requests to the *shards* that hold their keys. A batch that
+    /// spans shards is then much slower, and fails if any of them does, so unrelated requests must not
+    /// form one. This is cheap.
+    fn has_shards(&self) -> bool {
+        false
+    }
+
+    /// Returns a number that identifies the shard of a key, if the store [has shards](Self::has_shards).
+    fn shard_of(&self, _key: &Key) -> u64 {
+        0
+    }
+
     /// Returns the optional guarantees that this store provides. A store that wraps another must
     /// take the inner store's capabilities into account.
     fn capabilities(&self) -> StoreCapabilities;
@@ -287,7 +300,7 @@ fn visit_all(entries: ReservedRead<Vec<Option<Entry>>>, visit: &mut ValueVisitor
     }
 }
 
-/// These call the [`ClusterNode`] methods of the same name, and treat any other store as a leader.
+/// Those with the name of a [`ClusterNode`] method call it, and treat any other store as a leader.
 impl dyn Store {
     pub fn is_follower(&self) -> bool {
         self.cluster().is_some_and(ClusterNode::is_follower)
@@ -295,6 +308,20 @@ impl dyn Store {
 
     pub fn supports_collections(&self) -> bool {
         self.cluster().is_none_or(ClusterNode::supports_collections)
+    }
+
+    /// Returns where a request for these keys goes.
+    pub fn destination_of<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Destination {
+        if !self.has_shards() {
+            return Destination::Any;
+        }
+        let shards = keys.into_iter().map(|key| Destination::Shard(self.shard_of(key)));
+        shards.fold(Destination::Any, Destination::with)
+    }
+
+    pub fn spans_shards(&self, batch: &WriteBatch) -> bool {
+        self.destination_of(batch.items().iter().map(|item| &item.key))
+            == Destination::SeveralShards
     }
 
     pub fn supports_field_ttls(&self) -> bool {

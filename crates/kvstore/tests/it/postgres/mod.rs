@@ -14,6 +14,7 @@ mod nodes;
 mod operation;
 mod permissions;
 mod pooler;
+mod routing_setting;
 mod serve;
 mod tls;
 mod upgrade;

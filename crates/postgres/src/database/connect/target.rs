@@ -44,10 +44,15 @@ pub(crate) struct EstablishedConnection {
 #[derive(Clone)]
 pub(crate) struct ConnectTarget {
     pub(crate) config: Config,
+    /// These replace the hosts and addresses in `config`, which cannot be removed from it.
+    hosts: Vec<Host>,
+    addresses: Vec<IpAddr>,
     /// Either one port for all hosts, or one port per host.
     ports: Vec<u16>,
     pub(super) tls: PostgresTlsConnector,
     mode: SslMode,
+    /// The TLS settings that were turned off because all hosts are Unix sockets.
+    unused_tls: Option<(SslMode, Option<String>)>,
     preference: Arc<Mutex<HostPreference>>,
 }
 
@@ -98,11 +103,39 @@ impl ConnectTarget {
         check_list_lengths(&config, &ports)?;
 
         // As in libpq, TLS is not used over a Unix socket.
+        let mut unused_tls = None;
         if has_only_unix_sockets(&config) {
+            unused_tls = Some((mode, roots.map(String::from)));
             mode = SslMode::Disable;
         }
 
-        Ok(Self { tls: connector(mode, roots)?, config, ports, mode, preference: Arc::default() })
+        Ok(Self {
+            tls: connector(mode, roots)?,
+            hosts: config.get_hosts().to_vec(),
+            addresses: config.get_hostaddrs().to_vec(),
+            config,
+            ports,
+            mode,
+            unused_tls,
+            preference: Arc::default(),
+        })
+    }
+
+    /// Returns a target for another server, with the same credentials and TLS settings.
+    pub(crate) fn for_server(&self, host: &str, port: u16) -> Result<Self, String> {
+        let mut target = Self {
+            hosts: vec![Host::Tcp(host.to_owned())],
+            addresses: Vec::new(),
+            ports: vec![port],
+            preference: Arc::default(),
+            ..self.clone()
+        };
+
+        if let Some((mode, roots)) = target.unused_tls.take() {
+            target.tls = connector(mode, roots.as_deref())?;
+            target.mode = mode;
+        }
+        Ok(target)
     }
 
     /// Returns the total timeout for connecting and setting up the session.
@@ -117,7 +150,7 @@ impl ConnectTarget {
     }
 
     fn host_count(&self) -> usize {
-        self.config.get_hosts().len().max(self.config.get_hostaddrs().len())
+        self.hosts.len().max(self.addresses.len())
     }
 
     fn host_timeout(&self) -> Duration {
@@ -209,10 +242,10 @@ impl ConnectTarget {
         host: usize,
         preferred: Option<IpAddr>,
     ) -> Result<Vec<Option<IpAddr>>, ConnectError> {
-        if let Some(address) = self.config.get_hostaddrs().get(host) {
+        if let Some(address) = self.addresses.get(host) {
             return Ok(vec![Some(*address)]);
         }
-        let Some(Host::Tcp(name)) = self.config.get_hosts().get(host) else {
+        let Some(Host::Tcp(name)) = self.hosts.get(host) else {
             return Ok(vec![None]);
         };
 
@@ -275,7 +308,7 @@ impl ConnectTarget {
         let shared_config = &self.config;
         let mut address_config = Config::new();
 
-        match shared_config.get_hosts().get(host) {
+        match self.hosts.get(host) {
             Some(Host::Tcp(name)) => address_config.host(name),
             Some(Host::Unix(socket_dir)) => address_config.host_path(socket_dir),
             None => &mut address_config,
@@ -316,7 +349,7 @@ impl ConnectTarget {
 
     /// Returns the name of a host for use in messages.
     fn name(&self, host: usize) -> String {
-        match (self.config.get_hosts().get(host), self.config.get_hostaddrs().get(host)) {
+        match (self.hosts.get(host), self.addresses.get(host)) {
             (Some(Host::Tcp(name)), _) => name.clone(),
             (Some(Host::Unix(socket_dir)), _) => socket_dir.display().to_string(),
             (None, Some(address)) => address.to_string(),

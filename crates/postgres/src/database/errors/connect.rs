@@ -36,6 +36,18 @@ pub(crate) enum SchemaError {
     HiddenRows(Vec<String>),
     #[error("cannot change the database schema: {0}")]
     Failed(String),
+    #[error(
+        "the store routes requests to the Citus workers, so this node needs --database-routing \
+         workers"
+    )]
+    RoutesToWorkers,
+    #[error(
+        "the store does not route requests to Citus workers; either remove --database-routing, or \
+         stop all nodes and run `kvstore migrate --distribute --database-routing workers`"
+    )]
+    RoutesToCoordinator,
+    #[error("cannot route requests to the Citus workers: {0}")]
+    CannotRoute(String),
     /// Another session has locked the tables. A retry may succeed.
     #[error(
         "cannot change the tables while a long-running session such as pg_dump is using them: {0}"

@@ -11,6 +11,9 @@ use super::classify::{
     is_pooler_symptom, is_read_only,
 };
 
+/// The SQLSTATE with which `kv_enter` reports that a worker does not store a shard.
+const SHARD_MOVED: &str = "KV001";
+
 /// An error from running statements before any commit was sent.
 pub(crate) enum QueryError {
     Database(Error),
@@ -123,7 +126,6 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::DISK_FULL,
         SqlState::OUT_OF_MEMORY,
         SqlState::TOO_MANY_CONNECTIONS,
-        SqlState::UNDEFINED_TABLE,
         SqlState::INSUFFICIENT_PRIVILEGE,
         // The guard against row-level security raises this error (`row_security.rs`).
         SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
@@ -137,6 +139,12 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
+    } else if code.code() == SHARD_MOVED || *code == SqlState::UNDEFINED_TABLE {
+        StoreError::Rejected(Rejection {
+            cause: Some(describe_error(error).into()),
+            is_misrouted: true,
+            ..RejectionReason::DatabaseUnavailable.into()
+        })
     } else if is_worker_lost {
         // The other Citus workers can still serve their keys.
         StoreError::Rejected(Rejection {

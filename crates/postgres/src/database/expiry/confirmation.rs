@@ -10,22 +10,19 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{RejectionClass, StoreError};
 use kvstore_types::{Header, Key, Revision, Timestamp};
-use tokio::time::timeout;
 use tokio_postgres::Row;
 
+use super::saved_time::SavedTime;
 use crate::database::{
-    errors::query::{QueryError, is_database_read_only, response_timeout_error},
-    limits::{CONFIRMATIONS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_RESPONSE_MS_MAX},
+    errors::query::{QueryError, is_database_read_only},
+    limits::{CONFIRMATIONS_MAX, DATABASE_LOCK_MS_MAX},
     pool::{
         ConnectionPool,
         connection::with_response_timeout,
@@ -35,7 +32,6 @@ use crate::database::{
     },
     rows::{self, bigint},
     schema::distribute::by_shard,
-    store_clock::PostgresStoreClock,
 };
 
 /// The keys that a read found recently expired, with the revisions that they had.
@@ -70,21 +66,12 @@ pub(crate) enum Confirmation {
 
 pub(crate) struct ExpiryConfirmer {
     pool: Arc<ConnectionPool>,
-    clock: Arc<PostgresStoreClock>,
-    /// The latest time that a reader is waiting to have saved.
-    requested_time: AtomicI64,
-    /// Held while a statement raises the saved time.
-    saving: tokio::sync::Mutex<()>,
+    saved_time: Arc<SavedTime>,
 }
 
 impl ExpiryConfirmer {
-    pub(crate) fn new(pool: &Arc<ConnectionPool>, clock: &Arc<PostgresStoreClock>) -> Self {
-        Self {
-            pool: Arc::clone(pool),
-            clock: Arc::clone(clock),
-            requested_time: AtomicI64::new(0),
-            saving: tokio::sync::Mutex::default(),
-        }
+    pub(crate) fn new(pool: &Arc<ConnectionPool>, saved_time: &Arc<SavedTime>) -> Self {
+        Self { pool: Arc::clone(pool), saved_time: Arc::clone(saved_time) }
     }
 
     /// Waits for the writers of recently expired keys, and checks that the keys are unchanged.
@@ -148,42 +135,8 @@ impl ExpiryConfirmer {
     }
 
     /// Advances the saved time to `at`, which must be in the past.
-    ///
-    /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
-    /// further statement saves the latest of their times.
     pub(crate) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
-        if at <= self.clock.saved() {
-            return Ok(());
-        }
-
-        self.requested_time.fetch_max(at.as_micros(), Ordering::AcqRel);
-
-        // The timeout includes the wait for the running statement, which can block for as long as a
-        // synchronous standby is unavailable.
-        let limit = Duration::from_millis(DATABASE_RESPONSE_MS_MAX);
-        let saved = timeout(limit, self.save_requested_time(at)).await;
-        saved.unwrap_or_else(|_| Err(response_timeout_error()))
-    }
-
-    async fn save_requested_time(&self, at: Timestamp) -> Result<(), StoreError> {
-        let _guard = self.saving.lock().await;
-        // The statement that this caller waited for may have saved a late enough time.
-        if at <= self.clock.saved() {
-            return Ok(());
-        }
-
-        // `requested_time` is the latest time that any waiting caller needs, and the swap resets it.
-        // An earlier caller may have reset it and then failed to save, so `at` is included
-        // again.
-        let latest_requested = self.requested_time.swap(0, Ordering::AcqRel);
-        let micros = latest_requested.max(at.as_micros());
-        self.pool.retry_lock_timeouts(|| async {
-                retried!(self.pool, pooled => pooled.with_session_settings(TransactionKind::Write, pooled.execute(&pooled.statements.save_time, &[&micros])))
-            })
-            .await?;
-
-        self.clock.observe_saved(micros);
-        Ok(())
+        self.saved_time.advance(at).await
     }
 
     /// Waits for the writers of `keys`, and returns the index of the first key whose revision

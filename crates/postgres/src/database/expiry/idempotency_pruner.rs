@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX, metrics};
+use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::sweeper::Backlog;
@@ -24,9 +24,8 @@ impl IdempotencyPruner {
         Self { bytes_max, size_cutoff: i64::MIN }
     }
 
-    /// Finds the records that exceed the size limit. This reads all records.
-    #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
-    pub(super) async fn check_size(&mut self, pool: &ConnectionPool) -> Result<(), StoreError> {
+    /// Finds the records that exceed the size limit. This reads all records, and returns their size.
+    pub(super) async fn check_size(&mut self, pool: &ConnectionPool) -> Result<u64, StoreError> {
         let bytes_max = bigint(self.bytes_max);
         let row = retried!(pool, pooled => pooled.with_any_plan(
             pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]),
@@ -35,9 +34,7 @@ impl IdempotencyPruner {
         let newest_beyond_limit: Option<i64> = rows::column(&row, 0)?;
         self.size_cutoff = newest_beyond_limit.unwrap_or(i64::MIN);
 
-        let total_bytes = rows::number(&row, 1)?;
-        metrics::publish(vec![("idempotency_bytes", total_bytes as f64)]);
-        Ok(())
+        rows::number(&row, 1)
     }
 
     /// Removes a bounded number of records. Expired records go first, so that only the others are

@@ -20,6 +20,8 @@
 
 mod clock_monitor;
 pub(super) mod confirmation;
+pub(super) mod gauges;
 mod idempotency_pruner;
+pub(super) mod saved_time;
 pub(super) mod sweeper;
 pub(super) mod visibility;

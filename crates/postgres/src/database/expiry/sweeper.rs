@@ -22,7 +22,11 @@ use kvstore_storage::{
 use kvstore_types::Timestamp;
 use tokio_postgres::types::ToSql;
 
-use super::{clock_monitor::ClockMonitor, idempotency_pruner::IdempotencyPruner};
+use super::{
+    clock_monitor::ClockMonitor,
+    gauges::{GaugeShare, SweepGauges},
+    idempotency_pruner::IdempotencyPruner,
+};
 use crate::database::{
     background::PeriodicJob,
     limits::{RECLAIM_CONNECTIONS_MAX, TOMBSTONE_SECONDS},
@@ -45,6 +49,9 @@ const STATEMENTS_PER_CONNECTION: usize = 4;
 
 pub(crate) struct Sweeper {
     pool: Arc<ConnectionPool>,
+    /// The pool for `kv_meta`, which differs from `pool` if that leads to a shard.
+    main_pool: Arc<ConnectionPool>,
+    gauges: GaugeShare,
     clock: Arc<PostgresStoreClock>,
     clock_monitor: ClockMonitor,
     idempotency_records: IdempotencyPruner,
@@ -73,11 +80,15 @@ impl PeriodicJob for Sweeper {
 impl Sweeper {
     pub(crate) fn new(
         pool: &Arc<ConnectionPool>,
+        main_pool: &Arc<ConnectionPool>,
         clock: &Arc<PostgresStoreClock>,
+        gauges: &Arc<SweepGauges>,
         idempotency_bytes: u64,
     ) -> Self {
         Self {
             pool: Arc::clone(pool),
+            main_pool: Arc::clone(main_pool),
+            gauges: GaugeShare::new(gauges),
             clock: Arc::clone(clock),
             clock_monitor: ClockMonitor::default(),
             idempotency_records: IdempotencyPruner::new(idempotency_bytes),
@@ -108,7 +119,7 @@ impl Sweeper {
         let span = ExpiredSpan { oldest: oldest_expiry.unwrap_or(now.at), now: now.at };
         self.search_from = span.oldest.as_micros().saturating_sub(SEARCH_OVERLAP_MICROS);
 
-        metrics::publish(vec![("reclaim_lag_seconds", span.lag().as_secs_f64())]);
+        self.gauges.publish_lag(span.lag());
         if self.pool.availability().is_read_only() {
             return Ok(Backlog::Empty);
         }
@@ -121,7 +132,8 @@ impl Sweeper {
         if self.rounds_until_size_check == 0 {
             // Reset the counter first, so that a failing query is not repeated in every round.
             self.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
-            self.idempotency_records.check_size(&self.pool).await?;
+            let record_bytes = self.idempotency_records.check_size(&self.pool).await?;
+            self.gauges.publish_record_bytes(record_bytes);
         }
         let record_backlog = self.idempotency_records.prune(&self.pool, now.at).await?;
 
@@ -144,7 +156,7 @@ impl Sweeper {
     async fn reclaim_rows(&self, span: ExpiredSpan) -> Result<Backlog, StoreError> {
         // Record that the table has held rows before removing any, so that a restore can tell an
         // emptied store from a new one.
-        retried!(self.pool, pooled => pooled.with_session_settings(
+        retried!(self.main_pool, pooled => pooled.with_session_settings(
             TransactionKind::Write,
             pooled.execute(&pooled.statements.mark_reclaimed, &[]),
         ))?;

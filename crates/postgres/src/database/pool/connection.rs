@@ -1,6 +1,7 @@
 //! Defines `DatabaseConnection`, a database connection with its prepared statements.
 
 use std::{
+    collections::HashMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -21,12 +22,14 @@ use tokio_postgres::{
 use super::pooling_mode::{BeginStatements, PoolingMode, TransactionKind, plan_settings};
 use crate::database::{
     limits::DATABASE_RESPONSE_MS_MAX,
-    statements::{SqlQuery, Statements},
+    statements::{SqlQuery, Statements, layout::ShardTables},
 };
 
 pub(crate) struct DatabaseConnection {
     pub(crate) client: Client,
     pub(crate) statements: Arc<Statements>,
+    /// On a worker, the statements for each shard that the connection has been used for.
+    pub(super) shard_statements: HashMap<ShardTables, Arc<Statements>>,
     pub(super) pooling: PoolingMode,
     pub(super) begin: BeginStatements,
     /// Whether the table is sharded, in which case multi-key reads do not share a snapshot.

@@ -7,6 +7,7 @@
 //! policies periodically.
 
 use std::{
+    collections::HashMap,
     future::poll_fn,
     sync::{
         Arc,
@@ -32,6 +33,7 @@ use crate::database::{
     },
     errors::connect::ConnectError,
     limits::{DATABASE_CONNECTION_SECONDS_MAX, DATABASE_POLICY_RECHECK_MS},
+    statements::layout::TableLayout,
     store_clock::PostgresStoreClock,
 };
 
@@ -42,8 +44,12 @@ pub(super) struct ConnectionManager {
 }
 
 impl ConnectionManager {
-    pub(super) fn new(config: PostgresConfig, clock: Arc<PostgresStoreClock>) -> Self {
-        let setup = SessionSetup::new(&config, clock);
+    pub(super) fn new(
+        config: PostgresConfig,
+        layout: TableLayout,
+        clock: Arc<PostgresStoreClock>,
+    ) -> Self {
+        let setup = SessionSetup::new(&config, layout, clock);
         Self { target: config.target, state: PoolState::new(), setup }
     }
 
@@ -69,6 +75,7 @@ impl ConnectionManager {
         Ok(DatabaseConnection {
             client,
             statements,
+            shard_statements: HashMap::new(),
             pooling: self.setup.pooling,
             begin,
             is_distributed,

@@ -41,13 +41,14 @@ use self::{
     state::PoolState,
 };
 use super::{
-    config::PostgresConfig,
+    config::{PostgresConfig, Routing},
     errors::{
         classify::is_conflict,
         connect::{ConnectError, pool_error},
-        query::is_contention,
+        query::{QueryError, is_contention},
     },
     limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_UNUSED_SECONDS_MAX},
+    statements::layout::{ShardTables, TableLayout},
     store_clock::PostgresStoreClock,
 };
 
@@ -56,6 +57,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 pub(super) struct ConnectionPool {
     connections: managed::Pool<ConnectionManager>,
+    /// The shard for which the connections are borrowed, if they lead to a Citus worker.
+    shard: Option<ShardTables>,
     limiter: ConnectionLimiter,
     /// Limits the transactions that stay open while their request does other work. They may hold
     /// half of the connections.
@@ -64,18 +67,52 @@ pub(super) struct ConnectionPool {
     /// The incarnation of the server that responded last.
     server: AtomicU64,
     /// Held by the statement that is currently retrying after a lock timeout.
-    lock_retry: tokio::sync::Mutex<()>,
+    lock_retry: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ConnectionPool {
+    /// Creates the pool for the server that `config` names.
     pub(super) fn new(
         config: PostgresConfig,
+        clock: Arc<PostgresStoreClock>,
+    ) -> Result<Self, String> {
+        let layout = match config.routing {
+            Routing::Coordinator => TableLayout::Plain,
+            Routing::Workers => TableLayout::Routed,
+        };
+        Self::with_layout(config, layout, clock)
+    }
+
+    /// Creates the pool for a Citus worker, which its shards share (see [`Self::for_shard`]).
+    pub(super) fn for_worker(
+        config: PostgresConfig,
+        clock: Arc<PostgresStoreClock>,
+    ) -> Result<Self, String> {
+        Self::with_layout(config, TableLayout::Worker, clock)
+    }
+
+    /// Returns a pool with the same connections, whose statements refer to one shard.
+    pub(super) fn for_shard(&self, tables: ShardTables) -> Self {
+        Self {
+            connections: self.connections.clone(),
+            shard: Some(tables),
+            limiter: self.limiter.clone(),
+            long_transactions: Arc::clone(&self.long_transactions),
+            time_limits: self.time_limits,
+            server: AtomicU64::new(0),
+            lock_retry: Arc::clone(&self.lock_retry),
+        }
+    }
+
+    fn with_layout(
+        config: PostgresConfig,
+        layout: TableLayout,
         clock: Arc<PostgresStoreClock>,
     ) -> Result<Self, String> {
         let connect_timeout = config.target.connect_timeout_total();
         let connections_max = config.connections;
         let time_limits = config.time_limits;
-        let manager = ConnectionManager::new(config, clock);
+        let manager = ConnectionManager::new(config, layout, clock);
 
         let built = managed::Pool::builder(manager)
             .max_size(connections_max)
@@ -90,16 +127,25 @@ impl ConnectionPool {
         let connections = built.map_err(|error| error.to_string())?;
         Ok(Self {
             connections,
+            shard: None,
             limiter: ConnectionLimiter::new(connections_max),
             long_transactions: Arc::new(Semaphore::new((connections_max / 2).max(1))),
             time_limits,
             server: AtomicU64::new(0),
-            lock_retry: tokio::sync::Mutex::default(),
+            lock_retry: Arc::default(),
         })
     }
 
     pub(super) async fn get(&self) -> Result<PooledConnection, StoreError> {
-        self.try_get().await.map_err(pool_error)
+        let mut pooled = self.try_get().await.map_err(pool_error)?;
+        if let Some(tables) = &self.shard {
+            pooled.use_shard(tables).await.map_err(QueryError::into_store_error)?;
+        }
+        Ok(pooled)
+    }
+
+    pub(super) const fn is_for_shard(&self) -> bool {
+        self.shard.is_some()
     }
 
     /// Like [`Self::get`], but returns the original error. If no further connection can be opened,

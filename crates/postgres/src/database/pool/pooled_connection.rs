@@ -13,7 +13,7 @@
 //! `mark_committing` only has this effect after `mark_in_transaction`. A timeout or a broken
 //! connection that `check_result` finds also makes a drop close the connection.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use deadpool::managed::{Object, Pool};
 use tokio::time::error::Elapsed;
@@ -33,6 +33,10 @@ use crate::database::{
         query::{QueryError, response_timeout_error},
     },
     limits::DATABASE_READ_ONLY_RECHECK_MS,
+    statements::{
+        Statements,
+        layout::{ShardTables, TableLayout},
+    },
 };
 
 pub(crate) struct PooledConnection {
@@ -61,6 +65,27 @@ impl PooledConnection {
             pool,
             _permit: permit,
         }
+    }
+
+    /// Makes `statements` refer to a shard of this connection's worker, and prepares them if necessary.
+    pub(super) async fn use_shard(&mut self, tables: &ShardTables) -> Result<(), QueryError> {
+        let statements = match self.shard_statements.get(tables) {
+            Some(statements) => Arc::clone(statements),
+            None => {
+                let layout = TableLayout::Shard(tables.clone());
+                let prepared = Box::pin(Statements::prepare(&self.client, &layout));
+                let result = with_response_timeout(prepared).await;
+                Arc::new(self.check_result(result)?)
+            }
+        };
+
+        if let Some(connection) = &mut self.object
+            && !Arc::ptr_eq(&connection.statements, &statements)
+        {
+            connection.shard_statements.insert(tables.clone(), Arc::clone(&statements));
+            connection.statements = statements;
+        }
+        Ok(())
     }
 
     /// Makes a drop cancel the running statement and close the connection, until `mark_finished` is

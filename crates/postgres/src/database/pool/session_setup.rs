@@ -5,6 +5,7 @@
 //! Whether the session keeps its settings and prepared statements depends on the [`PoolingMode`].
 
 use std::{
+    borrow::Cow,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -24,14 +25,24 @@ use super::{
     state::PoolState,
 };
 use crate::database::{
-    config::{MigrationPolicy, PostgresConfig},
+    config::{MigrationPolicy, PostgresConfig, Routing},
     errors::connect::{ConnectError, SchemaError},
     limits::{
         DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_START_WAIT_MS_MAX,
         DATABASE_STATEMENT_MS_MAX,
     },
-    schema::{self, SchemaGoal, distribute::is_distributed, feed_switch::has_triggers},
-    statements::{Statements, qualifier::SchemaQualifier, row_security::RowAccess},
+    schema::{
+        self, SchemaGoal,
+        distribute::is_distributed,
+        feed_switch::has_triggers,
+        routing_marker::{check_citus_version, check_routing},
+    },
+    statements::{
+        Statements,
+        layout::{TableLayout, without_coordinator_tables},
+        qualifier::SchemaQualifier,
+        row_security::RowAccess,
+    },
     store_clock::PostgresStoreClock,
 };
 
@@ -39,6 +50,7 @@ pub(super) struct SessionSetup {
     pub(super) pooling: PoolingMode,
     /// Unprepared statements that all connections share in transaction pooling mode.
     shared_statements: Mutex<Option<Arc<Statements>>>,
+    layout: TableLayout,
     migrate: MigrationPolicy,
     clock: Arc<PostgresStoreClock>,
     is_migrated: AtomicBool,
@@ -63,10 +75,15 @@ pub(super) enum RolePolicies {
 }
 
 impl SessionSetup {
-    pub(super) const fn new(config: &PostgresConfig, clock: Arc<PostgresStoreClock>) -> Self {
+    pub(super) const fn new(
+        config: &PostgresConfig,
+        layout: TableLayout,
+        clock: Arc<PostgresStoreClock>,
+    ) -> Self {
         Self {
             pooling: config.pooling,
             shared_statements: Mutex::new(None),
+            layout,
             migrate: config.migrate,
             clock,
             is_migrated: AtomicBool::new(false),
@@ -84,6 +101,9 @@ impl SessionSetup {
 
         // This comes first, because a hidden schema version would lead to new, empty tables.
         let policies = check_row_access(client, &schema, pool).await?;
+        if self.layout == TableLayout::Worker {
+            return self.prepare_on_worker(client, policies, pool).await;
+        }
         self.migrate_once(client).await?;
         let server = self.configure_session(client, &schema, policies).await?;
 
@@ -112,6 +132,27 @@ impl SessionSetup {
         Ok(PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows })
     }
 
+    /// A worker's shards are ordinary tables, which have no schema version and no change feed.
+    async fn prepare_on_worker(
+        &self,
+        client: &Client,
+        policies: RolePolicies,
+        pool: &PoolState,
+    ) -> Result<PreparedSession, ConnectError> {
+        check_citus_version(client).await?;
+        let server = self.configure_session(client, &SchemaQualifier::default(), policies).await?;
+        client.batch_execute("SET citus.enable_manual_changes_to_shards = on").await?;
+        pool.features.record_feed_on(false);
+
+        Ok(PreparedSession {
+            server,
+            is_distributed: false,
+            statements: self.statements(client, false).await?,
+            begin: BeginStatements::new(self.pooling),
+            notices_hidden_rows: policies == RolePolicies::None,
+        })
+    }
+
     /// Migrates or checks the schema, unless an earlier connection has done so.
     async fn migrate_once(&self, client: &Client) -> Result<(), SchemaError> {
         if self.is_migrated.load(Ordering::Acquire) {
@@ -123,6 +164,10 @@ impl SessionSetup {
         if ran > 0 {
             tracing::info!(migrations = ran, "the database schema was created or migrated");
         }
+
+        let is_routed = self.layout == TableLayout::Routed;
+        let routing = if is_routed { Routing::Workers } else { Routing::Coordinator };
+        check_routing(client, routing).await?;
 
         self.is_migrated.store(true, Ordering::Release);
         Ok(())
@@ -158,9 +203,11 @@ impl SessionSetup {
                     (&row_security, Type::TEXT),
                     (&DISABLED_PLANS.as_slice(), Type::TEXT_ARRAY),
                 ];
-                client
-                    .query_typed_one(include_str!("../sql/begin_connection.sql"), &parameters)
-                    .await?
+                let mut sql = Cow::from(include_str!("../sql/begin_connection.sql"));
+                if self.layout == TableLayout::Worker {
+                    sql = without_coordinator_tables(&sql).into();
+                }
+                client.query_typed_one(&sql, &parameters).await?
             }
             PoolingMode::Transaction => {
                 let sql = schema.qualify(include_str!("../sql/begin_pooled.sql"));
@@ -183,7 +230,7 @@ impl SessionSetup {
         has_guards: bool,
     ) -> Result<Arc<Statements>, Error> {
         if self.pooling == PoolingMode::Session {
-            return Statements::prepare(client).await.map(Arc::new);
+            return Statements::prepare(client, &self.layout).await.map(Arc::new);
         }
 
         let shared_statements = self.shared_statements.lock().clone();

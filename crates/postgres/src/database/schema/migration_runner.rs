@@ -8,9 +8,11 @@ use refinery_core::{
 };
 use tokio_postgres::{Client, Error};
 
+use super::routing_marker::MARKER_NAME;
 use crate::database::errors::connect::{SchemaError, schema_error};
 
-/// All migrations. A released migration must never be changed, so add a new one instead.
+/// All migrations. A released migration must never be changed, so add a new one instead. Version 7
+/// is taken (`routing_marker.rs`).
 const MIGRATIONS: &[(&str, &str)] = &[
     ("V1__entries", include_str!("../migrations/V1__entries.sql")),
     ("V2__fence", include_str!("../migrations/V2__fence.sql")),
@@ -85,6 +87,9 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
             let version: i32 = row.try_get(0)?;
             let name: &str = row.try_get(1)?;
             let checksum: &str = row.try_get(3)?;
+            if name == MARKER_NAME {
+                continue;
+            }
 
             let matching_migration = own_migrations.iter().find(|migration| {
                 migration.version() == version && migration.checksum().to_string() == checksum

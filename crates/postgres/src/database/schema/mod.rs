@@ -8,6 +8,7 @@ mod change;
 pub(super) mod distribute;
 pub(super) mod feed_switch;
 mod migration_runner;
+pub(super) mod routing_marker;
 pub(super) mod table_lock;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tokio_postgres::{Client, error::SqlState};
 use self::{
     change::change_schema,
     migration_runner::{CHANGE_FEED, PUBLICATIONS, migrate_to, newest_version},
+    routing_marker::MARKER_NAME,
 };
 use super::{
     config::{MigrationPolicy, PostgresConfig},
@@ -55,10 +57,12 @@ pub(super) fn supported_version() -> i32 {
     newest_version().unwrap_or_default()
 }
 
-/// Returns the schema version of the database, or 0 if it has no schema.
+/// Returns the version of the database's last migration, or 0 if it has no schema.
 pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError> {
-    let sql = "SELECT coalesce(max(version), 0) FROM refinery_schema_history";
-    match client.query_typed_one(sql, &[]).await {
+    let sql = format!(
+        "SELECT coalesce(max(version), 0) FROM refinery_schema_history WHERE name <> '{MARKER_NAME}'"
+    );
+    match client.query_typed_one(&sql, &[]).await {
         Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(describe_error(&error))),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
         Err(error) => Err(schema_error(&error)),

@@ -30,7 +30,7 @@ pub(super) const LOCK_OUT_FEED_VACUUM: &str =
 /// Begins a transaction that holds the advisory lock for schema changes. The lock belongs to the
 /// transaction, because behind a pooler a session-level lock could stay with a session that this
 /// client no longer has.
-pub(super) async fn begin_with_schema_lock(
+pub(crate) async fn begin_with_schema_lock(
     client: &Client,
     deadline: Instant,
 ) -> Result<(), SchemaError> {

@@ -6,6 +6,7 @@
 //! The types are queried once. Table names are qualified with their schema in this mode, because
 //! another client such as `pg_dump` may have left a different `search_path` on the server process.
 
+pub(super) mod layout;
 pub(super) mod qualifier;
 pub(super) mod row_security;
 
@@ -13,7 +14,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-use self::{qualifier::SchemaQualifier, row_security::guarded};
+use self::{layout::TableLayout, qualifier::SchemaQualifier, row_security::guarded};
 
 #[derive(Clone)]
 pub(super) enum SqlQuery {
@@ -42,16 +43,16 @@ macro_rules! statements {
 
         impl Statements {
             /// Prepares all statements in one round trip.
-            pub(super) async fn prepare(client: &Client) -> Result<Self, Error> {
+            pub(super) async fn prepare(client: &Client, layout: &TableLayout) -> Result<Self, Error> {
                 // Box the futures, because together they overflow the stack in unoptimized builds.
                 let ($($name),+) = tokio::try_join!(
-                    $(Box::pin(client.prepare(sql_file!($name)))),+
+                    $(Box::pin(SqlQuery::prepare(client, layout.text_of(stringify!($name), sql_file!($name))))),+
                 )?;
 
                 Ok(Self {
                     schema: SchemaQualifier::default(),
                     has_guards: false,
-                    $($name: SqlQuery::Prepared($name),)+
+                    $($name,)+
                 })
             }
 
@@ -110,7 +111,7 @@ impl Statements {
     /// one server process and leaves no prepared statements behind.
     pub(super) async fn describe(client: &Client, has_guards: bool) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
-        let prepared = Self::prepare(client).await?;
+        let prepared = Self::prepare(client, &TableLayout::Plain).await?;
         let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, has_guards);
 
         // Dropping the statements closes them before the transaction ends.
@@ -121,6 +122,14 @@ impl Statements {
 }
 
 impl SqlQuery {
+    /// Without a text, the statement fails if it is ever used.
+    async fn prepare(client: &Client, sql: Option<Cow<'static, str>>) -> Result<Self, Error> {
+        match sql {
+            Some(sql) => client.prepare(&sql).await.map(Self::Prepared),
+            None => Ok(Self::Unprepared("this statement needs the coordinator".into(), Vec::new())),
+        }
+    }
+
     fn to_unprepared(&self, sql: Cow<'static, str>) -> Self {
         match self {
             Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),

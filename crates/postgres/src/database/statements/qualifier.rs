@@ -44,7 +44,7 @@ impl SchemaQualifier {
     }
 }
 
-fn is_separator(character: char) -> bool {
+pub(super) fn is_separator(character: char) -> bool {
     !character.is_alphanumeric() && character != '_'
 }
 

@@ -29,6 +29,7 @@ use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 use super::{
     parameters::{RecordArrays, RowArrays},
     plan::{CommitPlan, GroupSnapshot},
+    records::write_records,
     upsert::upsert,
 };
 use crate::database::{
@@ -100,7 +101,8 @@ impl Committer {
             return self.write_autocommit(pooled, only_upsert).await;
         }
 
-        if pooled.is_distributed && request.has_records() {
+        // Records without a route are stored on the coordinator.
+        if pooled.is_distributed && request.has_records() && request.records.routes.is_empty() {
             // Without a two-phase commit, a crash could leave the rows on a Citus worker without
             // their idempotency records. An empty upsert forces one (see `distribute.rs`).
             request.upserts.push(RowArrays::build(&[], snapshot.latest_arrival));
@@ -302,9 +304,7 @@ impl<'a> WriteRequest<'a> {
         if !self.has_records() {
             return Ok(0);
         }
-        connection
-            .execute(&connection.statements.upsert_idempotency, &self.records.parameters())
-            .await
+        write_records(connection, &self.records).await
     }
 
     async fn read_clock(&self, connection: &DatabaseConnection) -> Result<Option<Row>, Error> {

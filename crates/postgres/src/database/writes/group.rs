@@ -24,6 +24,7 @@ use super::{
     commit::Committer,
     key_locks::{HeldLocks, KeyLocks},
     plan::{BatchDecision, CommitPlan},
+    records::WriteRouting,
     snapshot::{LockMode, SnapshotReader},
 };
 use crate::{
@@ -114,19 +115,14 @@ impl GroupWriter {
         clock: &Arc<PostgresStoreClock>,
         revisions: &Arc<RevisionSequence>,
         key_locks: &Arc<KeyLocks>,
+        routing: Option<Arc<dyn WriteRouting>>,
         config: &PostgresConfig,
     ) -> Self {
         Self {
             pool: Arc::clone(pool),
             revisions: Arc::clone(revisions),
             key_locks: Arc::clone(key_locks),
-            snapshot_reader: SnapshotReader::new(
-                pool,
-                clock,
-                revisions,
-                &config.budget,
-                config.arrival_max,
-            ),
+            snapshot_reader: SnapshotReader::new(pool, clock, revisions, routing, config),
             committer: Committer::new(pool, clock),
         }
     }

@@ -60,6 +60,7 @@ mod patched_values;
 mod plan;
 mod planned_key;
 pub(super) mod queue;
+pub(super) mod records;
 pub(super) mod restore;
 mod scheduler;
 mod snapshot;

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use kvstore_types::Key;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{plan::FinalRecord, planned_key::FinalRow};
@@ -101,6 +102,8 @@ pub(super) struct RecordArrays<'a> {
     stamps: Vec<i64>,
     /// The timestamp of each record being replaced, or the epoch if there is none.
     prior_stamps: Vec<i64>,
+    /// Empty unless the store routes requests to workers.
+    pub(super) routes: Vec<&'a str>,
 }
 
 impl<'a> RecordArrays<'a> {
@@ -110,10 +113,30 @@ impl<'a> RecordArrays<'a> {
             records: records.iter().map(|record| record.record.encode()).collect(),
             stamps: records.iter().map(|record| record.record.stamp.as_micros()).collect(),
             prior_stamps: records.iter().map(|record| record.prior.as_micros()).collect(),
+            routes: records
+                .iter()
+                .filter_map(|record| record.route.as_ref())
+                .map(Key::as_str)
+                .collect(),
         }
     }
 
-    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
-        [&self.keys, &self.records, &self.stamps, &self.prior_stamps]
+    pub(super) fn parameters(&self) -> Vec<&(dyn ToSql + Sync)> {
+        let mut parameters: Vec<&(dyn ToSql + Sync)> =
+            vec![&self.keys, &self.records, &self.stamps, &self.prior_stamps];
+        if !self.routes.is_empty() {
+            parameters.push(&self.routes);
+        }
+        parameters
+    }
+
+    /// Returns the parameters of one statement for each record that has a route.
+    pub(super) fn parameters_by_row(&self) -> Vec<[&(dyn ToSql + Sync); 5]> {
+        let stamps = self.stamps.iter().zip(&self.prior_stamps);
+        let rows = self.keys.iter().zip(&self.records).zip(stamps).zip(&self.routes);
+        rows.map(|(((key, record), (stamp, prior)), route)| {
+            [key as _, record as _, stamp as _, prior as _, route as _]
+        })
+        .collect()
     }
 }

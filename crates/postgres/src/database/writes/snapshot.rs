@@ -13,13 +13,17 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{Budget, StoreError, long_work};
-use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
+use kvstore_types::{Revision, WriteBatch};
 use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::{
-    commit::roll_back_after_error, patched_values::read_patched_values, plan::GroupSnapshot,
+    commit::roll_back_after_error,
+    patched_values::read_patched_values,
+    plan::GroupSnapshot,
+    records::{RecordRequest, WriteRouting},
 };
 use crate::database::{
+    config::PostgresConfig,
     errors::query::{AttemptFailure, QueryError, conflict},
     pool::{
         ConnectionPool,
@@ -27,14 +31,12 @@ use crate::database::{
         pooled_connection::{PooledConnection, roll_back},
         pooling_mode::TransactionKind,
     },
-    revisions::{RevisionSequence, RevisionSource},
+    revisions::{RevisionSequence, RevisionSource, allocated_revisions},
     rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint, micros},
     store_clock::PostgresStoreClock,
 };
 
-/// The column of `allocate_revisions.sql` that contains the new revisions.
-const ALLOCATED_REVISIONS: usize = 4;
-/// The column that says whether a node may hold a key lock.
+/// The column of `allocate_revisions.sql` that says whether a node may hold a key lock.
 const HAS_KEY_LOCKS: usize = 5;
 
 /// The locks that a group acquires before it reads.
@@ -50,6 +52,7 @@ pub(super) struct SnapshotReader {
     pool: Arc<ConnectionPool>,
     clock: Arc<PostgresStoreClock>,
     revisions: Arc<RevisionSequence>,
+    routing: Option<Arc<dyn WriteRouting>>,
     budget: Budget,
     /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     arrival_max: Duration,
@@ -60,15 +63,16 @@ impl SnapshotReader {
         pool: &Arc<ConnectionPool>,
         clock: &Arc<PostgresStoreClock>,
         revisions: &Arc<RevisionSequence>,
-        budget: &Budget,
-        arrival_max: Duration,
+        routing: Option<Arc<dyn WriteRouting>>,
+        config: &PostgresConfig,
     ) -> Self {
         Self {
             pool: Arc::clone(pool),
             clock: Arc::clone(clock),
             revisions: Arc::clone(revisions),
-            budget: budget.clone(),
-            arrival_max,
+            routing,
+            budget: config.budget.clone(),
+            arrival_max: config.arrival_max,
         }
     }
 
@@ -78,7 +82,8 @@ impl SnapshotReader {
         batches: &[&WriteBatch],
         lock_mode: LockMode,
     ) -> Result<(PooledConnection, GroupSnapshot), AttemptFailure> {
-        let request = SnapshotRequest::new(batches);
+        let request = SnapshotRequest::new(batches, self.routing.as_deref())
+            .map_err(AttemptFailure::Final)?;
 
         let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
         if lock_mode == LockMode::Rows {
@@ -92,12 +97,16 @@ impl SnapshotReader {
         };
 
         let is_long = response.headers.len() >= long_work::ITEMS_MIN;
-        let build = async { self.build_snapshot(&response) };
+        let build = async { self.build_snapshot(&request.records, &response) };
         let mut snapshot =
             long_work::run(|| is_long, build).await.map_err(AttemptFailure::Final)?;
 
         let greatest_stored = snapshot.rows.values().map(|stored| stored.header.revision).max();
-        if self.may_reissue_revisions(&snapshot, greatest_stored, &response.allocation)? {
+        if let Some(routing) = self.routing.as_ref().filter(|_| self.pool.is_for_shard()) {
+            let revisions =
+                routing.take_revisions(batches.len(), greatest_stored.unwrap_or_default());
+            snapshot.revisions = revisions.await.map_err(AttemptFailure::Final)?;
+        } else if self.may_reissue_revisions(&snapshot, greatest_stored, &response.allocation)? {
             self.skip_issued_revisions(pooled, greatest_stored.unwrap_or_default()).await?;
             // This makes the caller retry with new revisions.
             return Err(conflict());
@@ -118,7 +127,11 @@ impl SnapshotReader {
         Ok((pooled, snapshot))
     }
 
-    fn build_snapshot(&self, response: &SnapshotResponse) -> Result<GroupSnapshot, StoreError> {
+    fn build_snapshot(
+        &self,
+        record_request: &RecordRequest<'_>,
+        response: &SnapshotResponse,
+    ) -> Result<GroupSnapshot, StoreError> {
         let SnapshotResponse { headers, records, allocation } = response;
 
         let database_micros: i64 = rows::column(allocation, CLOCK_MICROS)?;
@@ -126,15 +139,16 @@ impl SnapshotReader {
         let server = rows::number(allocation, CLOCK_SERVER)?;
         self.pool.record_server(server);
 
-        let revisions = sorted_revisions(allocation)?;
+        let revisions = allocated_revisions(allocation)?;
         let rows = rows::stored_by_key(headers)?;
-        let records = records.iter().map(idempotency_record).collect::<Result<_, _>>()?;
+        let records = record_request.decode(records)?;
 
         Ok(GroupSnapshot {
             now,
             rows,
             values: HashMap::new(),
             records,
+            routes: record_request.routes(),
             revisions,
             server,
             latest_arrival: database_micros.saturating_add(micros(self.arrival_max)),
@@ -179,28 +193,11 @@ impl SnapshotReader {
     }
 }
 
-fn sorted_revisions(allocation: &Row) -> Result<Vec<Revision>, StoreError> {
-    let numbers: Vec<i64> = rows::column(allocation, ALLOCATED_REVISIONS)?;
-    let mut revisions: Vec<_> =
-        numbers.into_iter().map(|number| Revision(number.unsigned_abs())).collect();
-    revisions.sort_unstable();
-    Ok(revisions)
-}
-
-/// Decodes a row of `read_idempotency.sql` into an idempotency key and its record.
-fn idempotency_record(row: &Row) -> Result<(String, IdempotencyRecord), StoreError> {
-    let encoded = rows::column(row, 1)?;
-    let key = rows::column(row, 0)?;
-    let record = IdempotencyRecord::decode(encoded)
-        .map_err(|error| StoreError::Corrupt(format!("an idempotency record: {error}")))?;
-    Ok((key, record))
-}
-
 /// The parameters of the statements that read a snapshot.
 struct SnapshotRequest<'a> {
     /// The keys of all batches, sorted and without duplicates.
     keys: Vec<&'a str>,
-    idempotency_keys: Vec<&'a str>,
+    records: RecordRequest<'a>,
     /// The number of revisions to allocate, which is one for each batch.
     revision_count: i64,
 }
@@ -214,19 +211,17 @@ struct SnapshotResponse {
 }
 
 impl<'a> SnapshotRequest<'a> {
-    fn new(batches: &[&'a WriteBatch]) -> Self {
+    fn new(
+        batches: &[&'a WriteBatch],
+        routing: Option<&dyn WriteRouting>,
+    ) -> Result<Self, StoreError> {
         let items = batches.iter().flat_map(|batch| batch.items());
         let mut keys: Vec<_> = items.map(|item| item.key.as_str()).collect();
         keys.sort_unstable();
         keys.dedup();
 
-        let idempotency_keys = batches
-            .iter()
-            .filter_map(|batch| batch.idempotency())
-            .map(|(key, _)| key.as_str())
-            .collect();
-
-        Self { keys, idempotency_keys, revision_count: bigint(batches.len() as u64) }
+        let records = RecordRequest::new(batches, routing)?;
+        Ok(Self { keys, records, revision_count: bigint(batches.len() as u64) })
     }
 
     /// Pipelines the statements. They are sent in the order in which `try_join!` lists them.
@@ -245,7 +240,7 @@ impl<'a> SnapshotRequest<'a> {
             biased;
             self.acquire_locks(connection, lock_mode),
             connection.query(&statements.headers, &keys),
-            self.read_records(connection),
+            self.records.send(connection),
             connection.query_one(&statements.allocate_revisions, &allocation)
         )?;
         Ok(SnapshotResponse { headers, records, allocation })
@@ -266,13 +261,6 @@ impl<'a> SnapshotRequest<'a> {
         // session has cached may be too low.
         let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
         tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &self.keys)).map(drop)
-    }
-
-    async fn read_records(&self, connection: &DatabaseConnection) -> Result<Vec<Row>, Error> {
-        if self.idempotency_keys.is_empty() {
-            return Ok(Vec::new());
-        }
-        connection.query(&connection.statements.read_idempotency, &[&self.idempotency_keys]).await
     }
 }
 

@@ -40,7 +40,9 @@ impl TransactionOutcome {
         let mut details = Vec::new();
 
         match self {
-            Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush) => return None,
+            Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush | Obstacle::SeveralShards) => {
+                return None;
+            }
             Self::NotApplied(Obstacle::ScriptMissing) => out.push(SCRIPT_MISSING),
             // `LargeValues` has no outcome byte of its own.
             Self::NotApplied(Obstacle::Conflict | Obstacle::LargeValues) => out.push(CONFLICT),

@@ -265,7 +265,13 @@ impl TransactionGroup {
         }
 
         let Ok(Some(batch)) = &changes.batch else { return false };
-        self.kind == GroupKind::Combined && delays_smaller_transaction(batch, &self.transactions)
+        if self.kind != GroupKind::Combined {
+            return false;
+        }
+
+        // The declared keys share a shard, but undeclared keys and pages may not.
+        self.service.store.spans_shards(batch)
+            || delays_smaller_transaction(batch, &self.transactions)
     }
 
     async fn commit(&mut self, changes: PendingCommit) -> Result<AttemptOutcome, ServiceError> {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashMapExt};
-use kvstore_storage::WriteSize;
+use kvstore_storage::{Destination, Store, WriteSize};
 use kvstore_types::WriteBatch;
 
 use crate::{
@@ -70,11 +70,37 @@ impl ShortGroups {
     }
 }
 
-/// Removes the transactions for one combined group from the end of `transactions`, which have
-/// arrived together and share no keys.
-pub(in crate::transactions) fn take_combined(
-    transactions: &mut Vec<BoxedTransaction>,
-) -> Vec<BoxedTransaction> {
+/// Passes `start` each group of transactions that have arrived together and share no keys.
+pub(in crate::transactions) fn combine_arrivals(
+    mut transactions: Vec<BoxedTransaction>,
+    store: &dyn Store,
+    mut start: impl FnMut(GroupKind, Vec<BoxedTransaction>),
+) {
+    if !store.has_shards() {
+        while !transactions.is_empty() {
+            start(GroupKind::Combined, take_combined(&mut transactions));
+        }
+        return;
+    }
+
+    let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+    for transaction in transactions {
+        match store.destination_of(transaction.keys()) {
+            Destination::Shard(shard) => by_shard.entry(shard).or_default().push(transaction),
+            _ => start(GroupKind::Single, vec![transaction]),
+        }
+    }
+    for mut transactions in by_shard.into_values() {
+        while !transactions.is_empty() {
+            // Unlike a combined group, a single transaction may turn out to need several shards.
+            let group = take_combined(&mut transactions);
+            start(if group.len() > 1 { GroupKind::Combined } else { GroupKind::Single }, group);
+        }
+    }
+}
+
+/// Removes the transactions for one combined group from the end of `transactions`.
+fn take_combined(transactions: &mut Vec<BoxedTransaction>) -> Vec<BoxedTransaction> {
     let mut steps = 0;
     let mut count = 0;
     for transaction in transactions.iter().rev() {

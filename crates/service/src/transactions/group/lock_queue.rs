@@ -35,8 +35,10 @@ pub(super) fn start_released(
     handover: &Handover,
 ) {
     // Only a remote store hands over pages. Its pages are read on a blocking thread, which a
-    // group that combines unrelated transactions cannot use.
-    let combining = if handover.has_pages() { Combining::Forbidden } else { Combining::Allowed };
+    // group that combines unrelated transactions cannot use. The queues of shards combine their
+    // commits anyway.
+    let must_stay_apart = handover.has_pages() || service.store.has_shards();
+    let combining = if must_stay_apart { Combining::Forbidden } else { Combining::Allowed };
 
     for (kind, transactions) in
         ready.into_iter().flat_map(|transactions| group_released(transactions, combining))

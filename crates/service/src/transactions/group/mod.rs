@@ -29,7 +29,7 @@ use self::{
     lock_queue::{requeue, start_released},
     store_lock::StoreLock,
 };
-pub(super) use self::{grouping::take_combined, lock_queue::watch_lock_queue};
+pub(super) use self::{grouping::combine_arrivals, lock_queue::watch_lock_queue};
 use super::{
     key_locks::LockRequest,
     leader_locks::LeaderLocks,

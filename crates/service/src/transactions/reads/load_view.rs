@@ -1,6 +1,6 @@
 //! Loads the keys that a read without locks names in advance.
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{Destination, StoreError};
 use kvstore_types::{
     Consistency, Key, Projection, Revision,
     limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
@@ -28,6 +28,16 @@ impl Service {
     #[must_use]
     pub fn has_common_snapshot(&self) -> bool {
         self.store.capabilities().common_snapshot
+    }
+
+    /// Returns whether unrelated writes may share a commit only if they have the same destination.
+    #[must_use]
+    pub fn has_shards(&self) -> bool {
+        self.store.has_shards()
+    }
+
+    pub fn destination_of<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Destination {
+        self.store.destination_of(keys)
     }
 }
 

@@ -34,7 +34,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use foldhash::HashSet;
 use kvstore_storage::{
-    ConfirmedTime, Reservation, ReservedRead, StoreSnapshot, TimeLimits,
+    ConfirmedTime, Destination, Reservation, ReservedRead, StoreSnapshot, TimeLimits,
     limits::CLOCK_TOLERANCE_MICROS,
 };
 use kvstore_types::{
@@ -392,6 +392,25 @@ impl TransactionView {
     ) {
         self.current.begin_next(caller, now, time_limit);
         self.reader.begin_transaction();
+    }
+
+    /// Returns whether the view's commit would need several shards.
+    #[must_use]
+    pub fn spans_shards(&self) -> bool {
+        let store = self.reader.store();
+        if !store.has_shards() {
+            return false;
+        }
+
+        let names = self.name_writes();
+        let keys = self.slots.iter().map(KeySlot::key).chain(names.iter().map(|item| &item.key));
+        store.destination_of(keys) == Destination::SeveralShards
+    }
+
+    /// Lets the closure's error end the transaction without a check of its reads. The error must not
+    /// reveal what they have returned.
+    pub fn give_up(&mut self) {
+        self.reader.give_up();
     }
 
     /// Starts the time limit of a read that takes no locks.

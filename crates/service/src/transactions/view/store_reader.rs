@@ -51,6 +51,8 @@ pub(in crate::transactions) enum Interruption {
     ReadFailed(ServiceError),
     /// The run's guesses must be verified before the transaction can go further.
     CutShort,
+    /// The transaction fails for a reason that reveals nothing about the data.
+    GaveUp,
 }
 
 /// Whether a linearizable read has finished since the view's transactions arrived. On a cluster
@@ -145,6 +147,10 @@ impl StoreReader {
         self.guesses.get_or_insert_default().cut_short();
         self.interruption = Some(Interruption::CutShort);
         ViewError::Interrupted
+    }
+
+    pub(super) fn give_up(&mut self) {
+        self.interruption.get_or_insert(Interruption::GaveUp);
     }
 
     pub(super) const fn is_interrupted(&self) -> bool {

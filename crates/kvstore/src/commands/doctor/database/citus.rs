@@ -1,6 +1,6 @@
 //! Checks the workers of a database that is distributed with Citus.
 
-use kvstore_postgres::{CitusWorker, DatabaseFacts, WorkerFacts};
+use kvstore_postgres::{CitusWorker, DatabaseFacts, WorkerFacts, WorkerRoute};
 
 use super::{
     clock::CLOCK_SKEW_MAX,
@@ -9,6 +9,29 @@ use super::{
 use crate::commands::doctor::diagnosis::{Diagnosis, DiagnosisLevel};
 
 const WORKER: &str = "worker";
+const ROUTING: &str = "routing";
+
+/// Returns nothing for a store that sends all requests through its coordinator, as the settings say.
+pub(super) fn diagnose_routing(routes: anyhow::Result<Vec<WorkerRoute>>) -> Vec<Diagnosis> {
+    let diagnose = |route: WorkerRoute| match route.problem {
+        None => {
+            Diagnosis::ok(ROUTING, format!("this machine reaches the worker {}", route.address))
+        }
+        Some(detail) => {
+            let advice = "let this machine connect to the address that Citus has for the worker, \
+                with the role, password and TLS settings of the coordinator";
+            Diagnosis::problem(ROUTING, detail, advice)
+        }
+    };
+
+    match routes {
+        Ok(routes) => routes.into_iter().map(diagnose).collect(),
+        Err(error) => {
+            let advice = "change --database-routing, or switch the store with `kvstore migrate`";
+            vec![Diagnosis::problem(ROUTING, format!("{error:#}"), advice)]
+        }
+    }
+}
 
 pub(super) fn diagnose_workers(coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
     match &coordinator.workers {

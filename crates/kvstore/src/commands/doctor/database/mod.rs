@@ -12,7 +12,7 @@ use std::time::Duration;
 use kvstore_postgres::{DatabaseFacts, HIDDEN_ROWS_ADVICE};
 
 use self::{
-    citus::diagnose_workers,
+    citus::{diagnose_routing, diagnose_workers},
     clock::diagnose_clock,
     pool::diagnose_pool,
     schema::diagnose_tables,
@@ -30,7 +30,14 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 
 pub(super) async fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
     match database::examine(settings).await {
-        Ok((address, facts)) => evaluate(&address, &facts, settings),
+        Ok((address, facts)) => {
+            let mut diagnoses = evaluate(&address, &facts, settings);
+            let has_tables = facts.schema.as_ref().is_ok_and(|version| *version > 0);
+            if has_tables {
+                diagnoses.extend(diagnose_routing(database::examine_routing(settings).await));
+            }
+            diagnoses
+        }
         Err(error) => {
             let advice = "check that PostgreSQL is running as the primary, and test the host, \
                 port, role, password, database and sslmode with `psql`";

@@ -1,39 +1,45 @@
-//! Tests a node on a real Citus cluster. Citus is not packaged, so the developer must install it.
+//! Tests how a node handles the faults of workers, with both kinds of routing.
 
 use std::{fs, thread};
 
-use kvstore_testkit::{CitusCluster, PostgresOptions, PostgresServer, http_status};
+use kvstore_testkit::{PostgresServer, http_status};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::pooler::serve;
+use super::{COORDINATOR, Deployment, WORKERS, sql};
 use crate::support::{
     collections::{http, succeed, with_workers},
-    resp_client::{LISTEN, RespClient, encode, split_command, start},
-    running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run},
+    resp_client::{RespClient, encode, split_command, start},
+    running::{JSON, ServerProcess, eventually, expect_exit},
 };
 
-fn sql(server: &PostgresServer, text: &str) -> String {
-    server.sql("postgres", text).expect(text)
+/// Each routing with the pooling modes that it supports.
+const MODES: [(&str, &str); 3] =
+    [(COORDINATOR, "session"), (COORDINATOR, "transaction"), (WORKERS, "session")];
+
+/// Defines a test for each routing, which calls a function with a new deployment.
+macro_rules! with_each_routing {
+    ($($name:ident),* $(,)?) => {$(
+        mod $name {
+            #[test]
+            #[ignore = "needs Citus"]
+            fn through_the_coordinator() {
+                super::$name(&super::Deployment::start(super::COORDINATOR));
+            }
+
+            #[test]
+            #[ignore = "needs Citus"]
+            fn routed_to_workers() {
+                super::$name(&super::Deployment::start(super::WORKERS));
+            }
+        }
+    )*};
 }
 
-/// Starts two workers, and distributes kvstore's table over them.
-fn start_citus() -> CitusCluster {
-    let options = PostgresOptions::with_settings(&[("synchronous_commit", "off")]);
-    let citus = CitusCluster::start(2, &options).expect("a cluster");
-    command(&citus, &["migrate", "--distribute"], 0);
-    citus
-}
-
-fn command(citus: &CitusCluster, arguments: &[&str], code: i32) -> String {
-    let mut command = kvstore(arguments);
-    command.args(["--storage", "postgres", "--database-url", &citus.url()]);
-    command.env("KVSTORE_LISTEN", "127.0.0.1:0");
-    expect_exit(&run(command, b""), code)
-}
-
-fn keys_on(citus: &CitusCluster, worker: &PostgresServer, count: usize) -> Vec<String> {
-    citus.keys_on(worker, count).expect("keys")
-}
+with_each_routing!(
+    stopped_worker_affects_only_its_own_keys,
+    stopped_worker_fails_only_its_own_commands_of_a_pipeline,
+    health_and_doctor_examine_the_workers,
+);
 
 /// Runs `work` while only commits write the WAL, and then crashes the server.
 fn crash_after(server: &PostgresServer, work: impl FnOnce()) {
@@ -47,21 +53,21 @@ fn crash_after(server: &PostgresServer, work: impl FnOnce()) {
     server.restart().expect("a recovery");
 }
 
-fn assert_problem_is_reported(citus: &CitusCluster, node: &ServerProcess, problem: &str) {
+fn assert_problem_is_reported(deployment: &Deployment, node: &ServerProcess, problem: &str) {
     eventually(problem, || node.health("/storage/problem").to_string().contains(problem));
     assert_eq!(node.health("/status"), "degraded");
 
-    let report = command(citus, &["doctor"], 1);
+    let report = deployment.command(&["doctor"], 1);
     assert!(report.contains(problem), "{report}");
 }
 
 #[test]
 #[ignore = "needs Citus"]
 fn crash_of_a_worker_loses_no_write() {
-    let citus = start_citus();
-    let keys = keys_on(&citus, &citus.workers[0], 20);
-    for pooling in ["session", "transaction"] {
-        let node = serve(&citus.url(), &[&LISTEN[..], &["--database-pooling", pooling]].concat());
+    for (routing, pooling) in MODES {
+        let deployment = Deployment::start(routing);
+        let keys = deployment.keys_on(0, 20);
+        let node = deployment.serve(&["--database-pooling", pooling]);
         let mut wire = RespClient::connect(&node);
         for (command, expected) in [
             ("SET KEY 1 EX 900", "1"),
@@ -69,7 +75,7 @@ fn crash_of_a_worker_loses_no_write() {
             ("INCR KEY", "3"),
             ("DEL KEY", "nil"),
         ] {
-            crash_after(&citus.workers[0], || {
+            crash_after(&deployment.citus.workers[0], || {
                 for key in &keys {
                     succeed(&mut wire, &command.replace("KEY", key));
                 }
@@ -77,30 +83,35 @@ fn crash_of_a_worker_loses_no_write() {
 
             let lost =
                 keys.iter().filter(|key| succeed(&mut wire, &format!("GET {key}")) != expected);
-            assert_eq!(lost.count(), 0, "{command} with {pooling} pooling");
+            assert_eq!(
+                lost.count(),
+                0,
+                "{command} with {pooling} pooling and routing to the {routing}"
+            );
         }
     }
 }
 
-#[test]
-#[ignore = "needs Citus"]
-fn stopped_worker_affects_only_its_own_keys() {
-    let citus = start_citus();
-    let node = &serve(&citus.url(), &LISTEN);
-    let (first, second) = (&citus.workers[0], &citus.workers[1]);
-    for (stopped, running) in [(first, second), (second, first)] {
+fn stopped_worker_affects_only_its_own_keys(deployment: &Deployment) {
+    let citus = &deployment.citus;
+    let node = &deployment.serve(&[]);
+    for (index, stopped) in citus.workers.iter().enumerate() {
         stopped.stop().expect("a running worker");
-        assert_problem_is_reported(&citus, node, &format!(":{} cannot be queried", stopped.port()));
+        assert_problem_is_reported(
+            deployment,
+            node,
+            &format!(":{} cannot be queried", stopped.port()),
+        );
 
         let requests = [("GET", ""), ("PUT", r#"{"value": 1}"#)].into_iter().cycle();
         let failing =
-            keys_on(&citus, stopped, 6).into_iter().zip(requests).map(|(key, (method, body))| {
+            deployment.keys_on(index, 6).into_iter().zip(requests).map(|(key, (method, body))| {
                 let request = format!("{method} /kv-store/v1/kv/{key}/");
                 move || assert_eq!(http_status(&node.http(&request, JSON, body)), 503)
             });
         with_workers(failing, || {
             thread::scope(|scope| {
-                for key in keys_on(&citus, running, 3) {
+                for key in deployment.keys_on(1 - index, 3) {
                     scope.spawn(move || use_key(node, &key));
                 }
             });
@@ -111,12 +122,10 @@ fn stopped_worker_affects_only_its_own_keys() {
     }
 }
 
-#[test]
-#[ignore = "needs Citus"]
-fn stopped_worker_fails_only_its_own_commands_of_a_pipeline() {
-    let citus = start_citus();
-    let node = serve(&citus.url(), &LISTEN);
-    let [good, bad] = [0, 1].map(|worker| keys_on(&citus, &citus.workers[worker], 1).remove(0));
+fn stopped_worker_fails_only_its_own_commands_of_a_pipeline(deployment: &Deployment) {
+    let citus = &deployment.citus;
+    let node = deployment.serve(&[]);
+    let [good, bad] = [0, 1].map(|worker| deployment.keys_on(worker, 1).remove(0));
     citus.workers[1].stop().expect("a running worker");
 
     let mut wire = RespClient::connect(&node);
@@ -143,13 +152,11 @@ fn use_key(node: &ServerProcess, key: &str) {
     }
 }
 
-#[test]
-#[ignore = "needs Citus"]
-fn health_and_doctor_examine_the_workers() {
-    let citus = start_citus();
-    let node = serve(&citus.url(), &[]);
+fn health_and_doctor_examine_the_workers(deployment: &Deployment) {
+    let citus = &deployment.citus;
+    let node = deployment.serve(&[]);
     let worker = &citus.workers[1];
-    let report = command(&citus, &["doctor"], 0);
+    let report = deployment.command(&["doctor"], 0);
     assert!(report.contains(&format!(":{}, PostgreSQL does not sync", worker.port())), "{report}");
 
     for (setting, problem) in [
@@ -158,31 +165,31 @@ fn health_and_doctor_examine_the_workers() {
     ] {
         sql(worker, &format!("ALTER SYSTEM SET {setting}"));
         sql(worker, "SELECT pg_reload_conf()");
-        assert_problem_is_reported(&citus, &node, &format!(":{} {problem}", worker.port()));
+        assert_problem_is_reported(deployment, &node, &format!(":{} {problem}", worker.port()));
     }
 
     worker.signal(Signal::STOP).expect("a running worker");
-    assert_problem_is_reported(&citus, &node, &format!(":{} cannot be queried", worker.port()));
+    assert_problem_is_reported(deployment, &node, &format!(":{} cannot be queried", worker.port()));
     worker.signal(Signal::CONT).expect("a paused worker");
 }
 
 #[test]
 #[ignore = "needs Citus"]
 fn workers_accept_the_settings_of_writes_and_restores() {
-    for pooling in ["session", "transaction"] {
+    for (routing, pooling) in MODES {
         let (source, _dir) = start(&[]);
         http(&source, "PUT", "kv/key/", r#"{"value": 1}"#);
         let export = source.client(&["export", "--with-metadata"], b"").stdout;
 
-        let citus = start_citus();
-        let node = serve(&citus.url(), &["--database-pooling", pooling]);
+        let deployment = Deployment::start(routing);
+        let node = deployment.serve(&["--database-pooling", pooling]);
         expect_exit(
             &node.client(&["import", "-", "--with-metadata", "--retry-for", "1"], &export),
             0,
         );
         http(&node, "PATCH", "kv/key/", r#"{"increment": 1}"#);
 
-        for worker in &citus.workers {
+        for worker in &deployment.citus.workers {
             let log = fs::read_to_string(worker.log()).expect("a log");
             assert!(!log.contains("WARNING"), "{log}");
         }

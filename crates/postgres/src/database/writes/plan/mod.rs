@@ -15,7 +15,10 @@ use kvstore_types::{
     Revision, Timestamp, Value, WriteBatch, evaluate, next_stamp,
 };
 
-use super::planned_key::{BatchVersion, FinalRow, NO_REVISION, OverwrittenChange, PlannedKey};
+use super::{
+    planned_key::{BatchVersion, FinalRow, NO_REVISION, OverwrittenChange, PlannedKey},
+    records::route_of,
+};
 use crate::database::{rows::StoredRow, store_clock::ClockReading};
 
 /// The database state against which a group is evaluated.
@@ -25,6 +28,8 @@ pub(super) struct GroupSnapshot {
     /// The values of the rows that the group patches.
     pub(super) values: HashMap<Key, Value>,
     pub(super) records: HashMap<String, IdempotencyRecord>,
+    /// The route under which each idempotency key was looked up, if records have routes.
+    pub(super) routes: HashMap<String, Key>,
     /// One new revision for each batch. All are higher than every revision in `rows`.
     pub(super) revisions: Vec<Revision>,
     /// The server incarnation from which the snapshot was read.
@@ -41,6 +46,7 @@ pub(super) struct FinalRecord<'a> {
     pub(super) record: IdempotencyRecord,
     /// The timestamp of the record being replaced, or the epoch if there is none.
     pub(super) prior: Timestamp,
+    pub(super) route: Option<Key>,
 }
 
 #[derive(Debug)]
@@ -101,6 +107,12 @@ impl<'a> CommitPlan<'a> {
         self.hide_premature_expiry(&mut current, stamp);
 
         let idempotency_key = batch.idempotency().map(|(key, _)| key);
+        let route = idempotency_key.and_then(|key| snapshot.routes.get(key.as_str()));
+        if route.is_some() && route != route_of(batch) {
+            // Another batch has the same idempotency key, so this one's record has not been read.
+            return BatchDecision::Deferred;
+        }
+
         let stored_record = idempotency_key.and_then(|key| snapshot.records.get(key.as_str()));
         let planned_record = idempotency_key.and_then(|key| self.records.get(key));
         let previous_record = planned_record.map(|planned| &planned.record).or(stored_record);
@@ -132,7 +144,7 @@ impl<'a> CommitPlan<'a> {
 
         if let (Some(key), Some(record)) = (idempotency_key, new_record) {
             let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
-            self.records.insert(key, FinalRecord { key, record, prior });
+            self.records.insert(key, FinalRecord { key, record, prior, route: route.cloned() });
         }
 
         self.highest_revision = self.highest_revision.max(Some(revision));

@@ -54,6 +54,7 @@ fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> GroupSnapshot {
         server: 1,
         latest_arrival: 0,
         has_key_locks: false,
+        routes: HashMap::new(),
     }
 }
 

@@ -1,0 +1,184 @@
+//! The shards and workers of one map, with their pools, queues and sweepers.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::Key;
+use tokio::time::timeout;
+
+use super::{
+    hash::hash_text,
+    map::{Placement, WorkerAddress},
+};
+use crate::database::{
+    background::BackgroundTask,
+    config::PostgresConfig,
+    expiry::{gauges::SweepGauges, sweeper::Sweeper},
+    limits::WORKER_CHECK_MS_MAX,
+    pool::{ConnectionPool, retried},
+    store_clock::PostgresStoreClock,
+    table::{Table, TableContext},
+    writes::records::WriteRouting,
+};
+
+/// The shards in the order of their hashes. This is empty until the first map has been loaded.
+#[derive(Default)]
+pub(super) struct Shards(Vec<Arc<Shard>>);
+
+pub(super) struct Shard {
+    pub(super) placement: Placement,
+    pub(super) legacy_route: String,
+    pub(super) worker: Arc<Worker>,
+    pub(super) table: Table,
+    sweeper: Option<BackgroundTask>,
+}
+
+pub(super) struct Worker {
+    pub(super) address: WorkerAddress,
+    pool: ConnectionPool,
+    /// One connection for `check`, which must not wait behind requests.
+    check_pool: ConnectionPool,
+    is_hung: AtomicBool,
+}
+
+impl Shards {
+    pub(super) fn find(&self, key: &Key) -> Result<&Arc<Shard>, StoreError> {
+        let hash = hash_text(key.as_str());
+        let index = self.0.partition_point(|shard| *shard.placement.hashes.end() < hash);
+        self.0.get(index).ok_or_else(|| {
+            RejectionReason::DatabaseUnavailable.caused_by("the node has no map of the shards yet")
+        })
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Shard>> {
+        self.0.iter()
+    }
+
+    pub(super) fn workers(&self) -> Vec<Arc<Worker>> {
+        let mut workers: Vec<_> = self.iter().map(|shard| Arc::clone(&shard.worker)).collect();
+        workers.sort_by(|a, b| a.address.cmp(&b.address));
+        workers.dedup_by(|a, b| a.address == b.address);
+        workers
+    }
+
+    pub(super) fn has_placements(&self, placements: &[Placement]) -> bool {
+        self.iter().map(|shard| &shard.placement).eq(placements)
+    }
+
+    /// Returns the shards for a new map. They keep the queues and pools that are still right.
+    pub(super) fn updated(
+        &self,
+        placements: Vec<Placement>,
+        context: &TableContext,
+        routing: &Arc<dyn WriteRouting>,
+        gauges: &Arc<SweepGauges>,
+    ) -> Result<Self, String> {
+        let mut workers = self.workers();
+        let mut shards = Vec::with_capacity(placements.len());
+        for placement in placements {
+            if let Some(unchanged) = self.iter().find(|shard| shard.placement == placement) {
+                shards.push(Arc::clone(unchanged));
+                continue;
+            }
+
+            let known = workers.iter().find(|worker| worker.address == placement.worker).cloned();
+            let worker = match known {
+                Some(worker) => worker,
+                None => {
+                    let worker = Worker::new(&placement.worker, &context.config, &context.clock)?;
+                    Arc::clone(workers.push_mut(Arc::new(worker)))
+                }
+            };
+            shards.push(Arc::new(Shard::start(placement, worker, context, routing, gauges)));
+        }
+        Ok(Self(shards))
+    }
+}
+
+impl Shard {
+    fn start(
+        placement: Placement,
+        worker: Arc<Worker>,
+        context: &TableContext,
+        routing: &Arc<dyn WriteRouting>,
+        gauges: &Arc<SweepGauges>,
+    ) -> Self {
+        let TableContext { config, main_pool, clock, .. } = context;
+        let pool = Arc::new(worker.pool.for_shard(placement.tables.clone()));
+        let sweeper = config.reclaim_every.map(|every| {
+            let sweeper = Sweeper::new(&pool, main_pool, clock, gauges, config.idempotency_bytes);
+            BackgroundTask::repeat(&pool, every, sweeper)
+        });
+
+        Self {
+            legacy_route: placement.legacy_route(),
+            table: Table::start(&pool, context, Some(Arc::clone(routing))),
+            placement,
+            worker,
+            sweeper,
+        }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.placement.tables.entries.unsigned_abs()
+    }
+
+    /// Stops the sweeper, and waits a limited time for the queued writes.
+    pub(super) async fn stop(&self) {
+        if let Some(sweeper) = &self.sweeper {
+            sweeper.stop();
+        }
+        self.table.queue.stop().await;
+    }
+}
+
+impl Worker {
+    pub(super) fn new(
+        address: &WorkerAddress,
+        config: &PostgresConfig,
+        clock: &Arc<PostgresStoreClock>,
+    ) -> Result<Self, String> {
+        let mut config = config.clone();
+        config.target = config.target.for_server(&address.host, address.port)?;
+        let pool = ConnectionPool::for_worker(config.clone(), Arc::clone(clock))?;
+
+        config.connections = 1;
+        let check_pool = ConnectionPool::for_worker(config, Arc::clone(clock))?;
+        Ok(Self { address: address.clone(), pool, check_pool, is_hung: AtomicBool::new(false) })
+    }
+
+    /// Checks that this node can log in to the worker and gets its responses.
+    pub(super) async fn check(&self) -> Result<(), String> {
+        let query = async {
+            retried!(self.check_pool, pooled => pooled.query_one(&pooled.statements.clock, &[]))
+        };
+        let result = timeout(Duration::from_millis(WORKER_CHECK_MS_MAX), query).await;
+        self.is_hung.store(result.is_err(), Ordering::Release);
+
+        let cause = match result {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(StoreError::Rejected(rejection))) if rejection.cause.is_some() => {
+                rejection.cause.unwrap_or_default().into()
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "it does not respond".to_owned(),
+        };
+        Err(format!("the worker {} cannot be reached from this node ({cause})", self.address))
+    }
+
+    /// Fails at once while the worker does not respond. Its requests would otherwise wait until they
+    /// had taken all of the node's places for requests.
+    pub(super) fn check_not_hung(&self) -> Result<(), StoreError> {
+        if self.is_hung.load(Ordering::Acquire) {
+            let cause = format!("the worker {} does not respond", self.address);
+            return Err(RejectionReason::DatabaseUnavailable.caused_by(cause));
+        }
+        Ok(())
+    }
+}
