@@ -13,9 +13,6 @@ use tokio::sync::oneshot;
 
 use crate::database::limits::{DATABASE_READ_GROUP_KEYS_MAX, DATABASE_READ_GROUPS_MAX};
 
-/// Another read task starts once this many reads are queued for each running task.
-const QUEUED_READS_PER_TASK: usize = DATABASE_READ_GROUP_KEYS_MAX / 4;
-
 /// The result of a combined read for one key.
 pub(super) enum CombinedRead {
     Read(Option<Entry>),
@@ -31,8 +28,11 @@ pub(super) struct ReadWaiter {
     pub(super) reply: oneshot::Sender<Result<CombinedRead, StoreError>>,
 }
 
-#[derive(Default)]
-pub(super) struct ReadQueue(Mutex<ReadQueueState>);
+pub(super) struct ReadQueue {
+    state: Mutex<ReadQueueState>,
+    /// Another read task starts once this many reads are queued for each running task.
+    reads_per_task: usize,
+}
 
 #[derive(Default)]
 struct ReadQueueState {
@@ -42,16 +42,22 @@ struct ReadQueueState {
 }
 
 impl ReadQueue {
+    /// The shards of a table already run in parallel, so each of them waits for a full statement.
+    pub(super) fn new(is_for_shard: bool) -> Self {
+        let divisor = if is_for_shard { 1 } else { 4 };
+        Self { state: Mutex::default(), reads_per_task: DATABASE_READ_GROUP_KEYS_MAX / divisor }
+    }
+
     /// Queues a read. Returns `true` if the caller must start a new read task, because none is
     /// running or enough reads are queued to justify another.
     pub(super) fn add(&self, waiter: ReadWaiter) -> Result<bool, StoreError> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.waiting.len() >= READ_QUEUE_MAX {
             return Err(RejectionReason::ReadQueueFull.into());
         }
         state.waiting.push(waiter);
 
-        let is_crowded = state.waiting.len() >= state.running * QUEUED_READS_PER_TASK;
+        let is_crowded = state.waiting.len() >= state.running * self.reads_per_task;
         let needs_task =
             state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
         if needs_task {
@@ -62,7 +68,7 @@ impl ReadQueue {
 
     /// Removes and returns the oldest reads, as many as one statement may serve.
     pub(super) fn take(&self) -> Vec<ReadWaiter> {
-        let waiting = &mut self.0.lock().waiting;
+        let waiting = &mut self.state.lock().waiting;
         let later_reads = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
         std::mem::replace(waiting, later_reads)
     }
@@ -70,7 +76,7 @@ impl ReadQueue {
     /// Returns whether more reads are queued. If not, the calling task must exit and is no longer
     /// counted as running.
     pub(super) fn should_continue(&self) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.waiting.is_empty() {
             state.running -= 1;
         }
@@ -80,7 +86,7 @@ impl ReadQueue {
     /// Records that a read task has failed. If it was the last one, the queued reads fail too, so
     /// that they do not wait forever.
     pub(super) fn fail(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.running -= 1;
         if state.running == 0 {
             // Dropping the senders wakes the waiting callers with an error.

@@ -55,7 +55,7 @@ impl KeyReader {
             clock: Arc::clone(clock),
             confirmer: Arc::clone(confirmer),
             budget: budget.clone(),
-            queue: ReadQueue::default(),
+            queue: ReadQueue::new(pool.is_for_shard()),
         }
     }
 
@@ -262,6 +262,12 @@ struct ReadTask {
 impl ReadTask {
     async fn run(mut self) {
         while !self.is_finished {
+            // A shard gets only a part of the node's reads, so its statements would be small. Tokio
+            // resumes this task after the other ready tasks, which may add their reads first.
+            if self.reader.pool.is_for_shard() {
+                tokio::task::yield_now().await;
+            }
+
             let waiters = self.reader.queue.take();
             // Another task may have taken the reads for which this one was started.
             if !waiters.is_empty() {

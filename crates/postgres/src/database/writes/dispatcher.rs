@@ -19,6 +19,7 @@ use super::{
     queue::QueuedBatch,
     scheduler::{RunningGroup, WriteScheduler},
 };
+use crate::database::pool::ConnectionPool;
 
 /// The interval at which batches that their callers have withdrawn are removed from the queue.
 const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,6 +33,7 @@ pub(super) struct GroupDispatcher {
     groups_by_task: HashMap<Id, RunningGroup>,
     holds: CommitHolds,
     metrics: CommitterMetrics,
+    is_for_shard: bool,
 }
 
 struct FinishedGroup {
@@ -40,21 +42,21 @@ struct FinishedGroup {
 }
 
 impl GroupDispatcher {
-    /// `connections` is the capacity of the pool.
     pub(super) fn new(
         writer: GroupWriter,
-        connections: usize,
+        pool: &ConnectionPool,
         batches: mpsc::UnboundedReceiver<QueuedBatch>,
         metrics: CommitterMetrics,
     ) -> Self {
         Self {
-            scheduler: WriteScheduler::new(connections),
+            scheduler: WriteScheduler::new(pool.capacity()),
             writer: Arc::new(writer),
             batches,
             group_tasks: JoinSet::new(),
             groups_by_task: HashMap::new(),
             holds: CommitHolds::default(),
             metrics,
+            is_for_shard: pool.is_for_shard(),
         }
     }
 
@@ -65,6 +67,13 @@ impl GroupDispatcher {
         sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
+            // A shard gets only a part of the node's writes, so its groups would be small. Tokio
+            // resumes this task after the other ready tasks, which may add their writes first.
+            if self.is_for_shard && !self.scheduler.is_empty() {
+                tokio::task::yield_now().await;
+                self.receive_queued();
+            }
+
             self.start_groups();
             if is_stopped && self.is_drained() {
                 return;
@@ -78,9 +87,7 @@ impl GroupDispatcher {
                     if let Some(queued) = received {
                         self.receive(queued);
                     }
-                    while let Ok(queued) = self.batches.try_recv() {
-                        self.receive(queued);
-                    }
+                    self.receive_queued();
                 }
                 // Remove withdrawn batches periodically. If the database stalls, they would
                 // otherwise stay queued and hold memory that no longer counts against any budget.
@@ -142,6 +149,12 @@ impl GroupDispatcher {
 
         if let Some(group) = self.groups_by_task.remove(&task_id) {
             self.scheduler.finish(&group);
+        }
+    }
+
+    fn receive_queued(&mut self) {
+        while let Ok(queued) = self.batches.try_recv() {
+            self.receive(queued);
         }
     }
 

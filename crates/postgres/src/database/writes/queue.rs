@@ -80,7 +80,7 @@ impl WriteQueue {
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
         let queue_wait = pool.time_limits().queue_wait;
-        let dispatcher = GroupDispatcher::new(writer, pool.capacity(), received, metrics.clone());
+        let dispatcher = GroupDispatcher::new(writer, pool, received, metrics.clone());
 
         Self {
             batches,
