@@ -1,6 +1,7 @@
 //! The parts of the benchmark, which `--only` selects.
 
 mod archive;
+mod citus;
 mod clients;
 mod cluster;
 mod feed;
@@ -41,6 +42,8 @@ pub(crate) enum BenchPart {
     Cluster,
     /// A PostgreSQL node, and the effect of its cache and its change feed
     Postgres,
+    /// The CPU time of each server of a Citus cluster, which you must have installed
+    Citus,
     /// The delay of the change feed
     Feed,
     /// The cost of archiving, and the time of a restore
@@ -62,6 +65,7 @@ impl BenchPart {
             Self::Large => large::measure(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),
+            Self::Citus => citus::measure(bench),
             Self::Feed => feed::measure(bench),
             Self::Archive => archive::measure(bench),
             Self::Restart => restart::measure(bench),

@@ -80,9 +80,7 @@ fn start_node(
     settings: ServerVariables,
 ) -> Result<BenchServer> {
     let url = postgres.create_database()?;
-    let mut migrate = kvstore::configure(bench, &[])?.command().into_std();
-    migrate.args(["migrate", "--storage", "postgres", "--database-url", &url]);
-    output_of(migrate.args(["--changes", changes]))?;
+    kvstore::migrate(bench, &url, &["--changes", changes])?;
     let node = kvstore::on_postgres(bench, &url, 1, settings)?;
     node.fill(keys, 100)?;
     postgres.sql(&url, "VACUUM ANALYZE kv")?;

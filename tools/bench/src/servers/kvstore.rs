@@ -10,7 +10,7 @@ use super::{
     server::{BenchNode, BenchServer},
 };
 use crate::{
-    bench::Bench,
+    bench::{Bench, output_of},
     load::{BASE, Dialect, WireProtocol},
 };
 
@@ -41,14 +41,20 @@ pub(crate) fn on_postgres(
     start((0..nodes).map(|_| configure(bench, &settings)).collect::<Result<Vec<_>>>()?)
 }
 
-/// Starts PostgreSQL without autovacuum, which would slow down only a few rounds at random.
+pub(crate) fn migrate(bench: &Bench, url: &str, arguments: &[&str]) -> Result<()> {
+    let mut migrate = configure(bench, &[])?.command().into_std();
+    migrate.args(["migrate", "--storage", "postgres", "--database-url", url]);
+    output_of(migrate.args(arguments)).map(drop)
+}
+
 pub(crate) fn database_server() -> Result<PostgresServer> {
+    PostgresServer::start(database_options())
+}
+
+/// Turns off autovacuum, which would slow down only a few rounds at random.
+pub(crate) fn database_options() -> PostgresOptions {
     let settings = [("max_connections", "200"), ("autovacuum", "off")];
-    PostgresServer::start(PostgresOptions {
-        sync_mode: SyncMode::On,
-        settings: settings.map(|(name, value)| (name.into(), value.into())).into(),
-        ..PostgresOptions::default()
-    })
+    PostgresOptions { sync_mode: SyncMode::On, ..PostgresOptions::with_settings(&settings) }
 }
 
 pub(crate) fn configure(bench: &Bench, settings: ServerVariables) -> Result<LaunchConfig> {
