@@ -3,7 +3,7 @@
 
 use axum_core::extract::Request;
 use http::StatusCode;
-use kvstore_service::MemberRole;
+use kvstore_service::{MemberRole, StoreState};
 
 use crate::{
     problem::ApiProblem,
@@ -52,8 +52,10 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
     }
 
     let health = api.session.health().await;
+    // The store may not have noticed yet that its database hangs.
+    let has_failed_probe = health.status.state == StoreState::Ready && !health.can_serve();
     // A node that cannot authenticate callers is not ready, even if its store is.
-    if !api.session.token_cache().can_admit() {
+    if has_failed_probe || !api.session.token_cache().can_admit() {
         return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
             PLAIN_TEXT,
