@@ -26,7 +26,7 @@ fn routing_is_refused_with_its_reason() {
     for (change, arguments, reason) in [
         ("", &["serve", ROUTING, "--database-pooling=transaction"][..], "--database-pooling"),
         ("", &["serve", ROUTING, "--redis-url=redis://127.0.0.1:1"], "a Redis cache"),
-        ("", &["migrate", ROUTING], "add --distribute"),
+        ("", &["migrate", ROUTING], "migrate --distribute"),
         ("", &["serve", ROUTING], "the store does not route"),
         (&old_citus, &["migrate", ROUTING], "has Citus 12.1.0, but only 13.2.2"),
         (marker, &["serve", ROUTING], "has Citus 12.1.0, but only 13.2.2"),

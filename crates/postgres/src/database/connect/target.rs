@@ -343,6 +343,10 @@ impl ConnectTarget {
         address_config
     }
 
+    pub(crate) fn first_address(&self) -> String {
+        format!("{}:{}", self.name(0), self.port(0))
+    }
+
     fn host_error(&self, host: usize, problem: &str) -> ConnectError {
         ConnectError::Host(format!("{} {problem}", self.name(host)))
     }

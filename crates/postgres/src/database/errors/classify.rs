@@ -118,10 +118,30 @@ fn is_session_terminated(code: &SqlState) -> bool {
 }
 
 /// Returns whether all pooled connections should be discarded, because their server has become
-/// read-only or is shutting down, or because new connections must check the role's policies.
+/// read-only or is shutting down, or because new connections must check the role's policies or
+/// the store's routing.
 pub(crate) fn invalidates_pool(error: &Error) -> bool {
     let is_shutdown = error.code() == Some(&SqlState::ADMIN_SHUTDOWN) && is_broken(error);
-    is_shutdown || is_read_only(error) || is_row_security_error(error)
+    is_shutdown || is_read_only(error) || is_row_security_error(error) || has_other_routing(error)
+}
+
+/// Returns whether a statement for idempotency records does not fit their table, because the store's
+/// routing was switched while this node was paused.
+pub(super) fn has_other_routing(error: &Error) -> bool {
+    let Some(error) = error.as_db_error() else { return false };
+    *error.code() == SqlState::INVALID_COLUMN_REFERENCE
+        || (*error.code() == SqlState::UNDEFINED_COLUMN && error.message().contains("route"))
+}
+
+/// Returns whether a worker does not store a shard, or no longer accepts requests for it.
+pub(super) fn is_misrouted(error: &Error) -> bool {
+    /// The SQLSTATE that `kv_enter` raises.
+    const SHARD_MOVED: &str = "KV001";
+
+    let Some(error) = error.as_db_error() else { return false };
+    error.code().code() == SHARD_MOVED
+        || *error.code() == SqlState::UNDEFINED_TABLE
+        || (*error.code() == SqlState::UNDEFINED_FUNCTION && error.message().contains("kv_enter"))
 }
 
 /// Returns whether a write was rejected because the transaction is read-only.

@@ -7,12 +7,9 @@ use kvstore_storage::{Rejection, RejectionReason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
 use super::classify::{
-    describe_error, invalidates_pool, is_broken, is_conflict, is_connection_lost,
-    is_pooler_symptom, is_read_only,
+    describe_error, has_other_routing, invalidates_pool, is_broken, is_conflict,
+    is_connection_lost, is_misrouted, is_pooler_symptom, is_read_only,
 };
-
-/// The SQLSTATE with which `kv_enter` reports that a worker does not store a shard.
-const SHARD_MOVED: &str = "KV001";
 
 /// An error from running statements before any commit was sent.
 pub(crate) enum QueryError {
@@ -139,7 +136,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
-    } else if code.code() == SHARD_MOVED || *code == SqlState::UNDEFINED_TABLE {
+    } else if is_misrouted(error) {
         StoreError::Rejected(Rejection {
             cause: Some(describe_error(error).into()),
             is_misrouted: true,
@@ -152,7 +149,11 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
             is_partial: true,
             ..RejectionReason::DatabaseUnavailable.into()
         })
-    } else if is_broken(error) || is_pooler_symptom(code) || unavailable.contains(code) {
+    } else if is_broken(error)
+        || is_pooler_symptom(code)
+        || unavailable.contains(code)
+        || has_other_routing(error)
+    {
         RejectionReason::DatabaseUnavailable.caused_by(describe_error(error))
     } else {
         StoreError::Read(describe_error(error))

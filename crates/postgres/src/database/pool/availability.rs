@@ -16,6 +16,8 @@ pub(crate) const NO_STANDBY: &str = "the database waits for a synchronous standb
 /// The most recently observed state of the database.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseAvailability {
+    /// The address for the log, if this is the state of a Citus worker.
+    worker: Option<String>,
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
     lacks_standby: AtomicBool,
@@ -24,6 +26,10 @@ pub(crate) struct DatabaseAvailability {
 }
 
 impl DatabaseAvailability {
+    pub(super) fn new(worker: Option<String>) -> Self {
+        Self { worker, ..Self::default() }
+    }
+
     /// Records that the database responded, even if it returned an error.
     pub(super) fn record_response(&self) {
         // The flag is usually clear already, so load it first to avoid an atomic write for every
@@ -34,7 +40,7 @@ impl DatabaseAvailability {
 
         let was_unreachable = self.is_unreachable.swap(false, Ordering::AcqRel);
         if was_unreachable {
-            tracing::info!("the database is reachable");
+            tracing::info!(worker = self.worker, "the database is reachable");
         }
     }
 
@@ -42,8 +48,8 @@ impl DatabaseAvailability {
     pub(super) fn record_connect_failure(&self, reason: &dyn Display) {
         let was_unreachable = self.is_unreachable.swap(true, Ordering::AcqRel);
         if !was_unreachable {
-            tracing::warn!(%reason, "the database is unreachable; requests fail with 503 until it \
-                is reachable again");
+            tracing::warn!(%reason, worker = self.worker, "the database is unreachable; requests \
+                fail with 503 until it is reachable again");
         }
     }
 
@@ -55,9 +61,10 @@ impl DatabaseAvailability {
         }
 
         if accepts_writes {
-            tracing::info!("the database accepts writes again");
+            tracing::info!(worker = self.worker, "the database accepts writes again");
         } else {
             tracing::warn!(
+                worker = self.worker,
                 "the database is read-only; reads are served, but writes fail with 503 until it \
                  accepts writes again"
             );

@@ -49,8 +49,9 @@ impl ConnectionManager {
         layout: TableLayout,
         clock: Arc<PostgresStoreClock>,
     ) -> Self {
+        let worker = (layout == TableLayout::Worker).then(|| config.target.first_address());
         let setup = SessionSetup::new(&config, layout, clock);
-        Self { target: config.target, state: PoolState::new(), setup }
+        Self { target: config.target, state: PoolState::new(worker), setup }
     }
 
     async fn connect(&self) -> Result<DatabaseConnection, ConnectError> {

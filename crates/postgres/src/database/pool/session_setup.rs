@@ -35,7 +35,7 @@ use crate::database::{
         self, SchemaGoal,
         distribute::is_distributed,
         feed_switch::has_triggers,
-        routing_marker::{check_citus_version, check_routing},
+        routing_marker::{check_citus_version, check_routing, stored_routing},
     },
     statements::{
         Statements,
@@ -153,10 +153,17 @@ impl SessionSetup {
         })
     }
 
-    /// Migrates or checks the schema, unless an earlier connection has done so.
+    /// Migrates or checks the schema on the first connection. Later ones check only the routing.
     async fn migrate_once(&self, client: &Client) -> Result<(), SchemaError> {
+        let is_routed = self.layout == TableLayout::Routed;
+        let routing = if is_routed { Routing::Workers } else { Routing::Coordinator };
         if self.is_migrated.load(Ordering::Acquire) {
-            return Ok(());
+            // The store may have been switched while this node was paused. Any other problem is left to
+            // the statements, which report it better.
+            return match stored_routing(client).await {
+                Ok(stored) if stored != routing => Ok(check_routing(client, routing).await?),
+                _ => Ok(()),
+            };
         }
 
         let wait = Duration::from_millis(DATABASE_START_WAIT_MS_MAX);
@@ -165,8 +172,6 @@ impl SessionSetup {
             tracing::info!(migrations = ran, "the database schema was created or migrated");
         }
 
-        let is_routed = self.layout == TableLayout::Routed;
-        let routing = if is_routed { Routing::Workers } else { Routing::Coordinator };
         check_routing(client, routing).await?;
 
         self.is_migrated.store(true, Ordering::Release);

@@ -19,9 +19,9 @@ pub(super) struct PoolState {
 }
 
 impl PoolState {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(worker: Option<String>) -> Self {
         Self {
-            availability: DatabaseAvailability::default(),
+            availability: DatabaseAvailability::new(worker),
             features: DatabaseFeatures::new(),
             generation: AtomicU64::new(0),
             servers: Mutex::default(),

@@ -8,6 +8,9 @@ use tokio_postgres::{Client, Row};
 use super::hash::hash_text;
 use crate::database::{errors::connect::SchemaError, statements::layout::ShardTables};
 
+/// A legacy route has the prefix of parts, this letter and a number.
+pub(super) const LEGACY_ROUTE_MARK: char = 'r';
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WorkerAddress {
     pub(super) host: String,
@@ -31,7 +34,8 @@ impl Placement {
     /// Returns the shard's legacy route (`writes/records.rs`). No client can write such a key, and it
     /// depends only on the range, so it stays the same when the shard moves.
     pub(super) fn legacy_route(&self) -> String {
-        let mut routes = (0_u64..).map(|number| format!("{PART_PREFIX}r{number}"));
+        let mut routes =
+            (0_u64..).map(|number| format!("{PART_PREFIX}{LEGACY_ROUTE_MARK}{number}"));
         routes.find(|route| self.hashes.contains(&hash_text(route))).unwrap_or_default()
     }
 
@@ -61,7 +65,9 @@ impl Placement {
         let tables = ShardTables {
             schema: row.try_get(7)?,
             entries: row.try_get(2)?,
-            records: records.ok_or_else(|| cannot_route("kv_requests is not colocated with kv"))?,
+            records: records.ok_or_else(|| {
+                cannot_route("kv_requests is not colocated with kv; run `kvstore migrate`")
+            })?,
         };
         Ok(Self { hashes: row.try_get(0)?..=row.try_get(1)?, tables, worker })
     }

@@ -5,7 +5,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use kvstore_storage::{RejectionReason, StoreError};
@@ -20,7 +20,7 @@ use crate::database::{
     background::BackgroundTask,
     config::PostgresConfig,
     expiry::{gauges::SweepGauges, sweeper::Sweeper},
-    limits::WORKER_CHECK_MS_MAX,
+    limits::{WORKER_CHECK_MS_MAX, WORKER_CONNECT_MS_MAX},
     pool::{ConnectionPool, retried},
     store_clock::PostgresStoreClock,
     table::{Table, TableContext},
@@ -158,8 +158,14 @@ impl Worker {
         let query = async {
             retried!(self.check_pool, pooled => pooled.query_one(&pooled.statements.clock, &[]))
         };
+        let started = Instant::now();
         let result = timeout(Duration::from_millis(WORKER_CHECK_MS_MAX), query).await;
-        self.is_hung.store(result.is_err(), Ordering::Release);
+
+        // A connection attempt has its own timeout, so a hang does not always reach this one.
+        let has_failed = !matches!(result, Ok(Ok(_)));
+        let was_slow = started.elapsed() >= Duration::from_millis(WORKER_CONNECT_MS_MAX);
+        let was_hung = self.is_hung.load(Ordering::Acquire);
+        self.is_hung.store(has_failed && (was_slow || was_hung), Ordering::Release);
 
         let cause = match result {
             Ok(Ok(_)) => return Ok(()),

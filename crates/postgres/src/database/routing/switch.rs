@@ -3,56 +3,55 @@
 //! The entries stay as they are. Routing to workers needs the guard, and idempotency records with
 //! routes (`writes/records.rs`). A node that keeps running by mistake cannot do harm, because its
 //! statements for those records, or its calls of the guard, fail after the switch.
+//!
+//! A store that already routes to workers may need the same steps again. A restored dump has no
+//! distributed tables, and new shards lack their copies of the old records.
 
 use std::time::{Duration, Instant};
 
-use kvstore_storage::OpenError;
+use kvstore_storage::{OpenError, PART_PREFIX};
 use kvstore_types::limits::IDEMPOTENCY_KEPT_SECONDS;
 use tokio_postgres::{Client, Error, types::Type};
 
-use super::{hash::check_hash, map::load_map};
+use super::{
+    hash::check_hash,
+    map::{LEGACY_ROUTE_MARK, Placement, load_map},
+};
 use crate::database::{
     config::{PostgresConfig, Routing},
     connect::target::EstablishedConnection,
     errors::connect::{SchemaError, open_error},
     limits::{DATABASE_MIGRATION_WAIT_MS_MAX, HEARTBEAT_WATCH_MS},
     schema::{
-        distribute::is_distributed,
-        routing_marker::{check_citus_version, store_routing, stored_routing},
+        distribute::has_citus,
+        routing_marker::{check_citus, store_routing, stored_routing},
         table_lock::begin_with_schema_lock,
     },
-    statements::qualifier::SchemaQualifier,
 };
 
 /// Citus can create a function and a distributed table in one transaction only over one connection
-/// to each worker. Closing the fence makes the nodes forget the entries of an earlier Redis cache.
-const PREPARE: &str = concat!(
-    "SET LOCAL citus.multi_shard_modify_mode = 'sequential'; ",
-    include_str!("../sql/fence_close.sql")
-);
+/// to each worker.
+const ONE_CONNECTION_PER_WORKER: &str = "SET LOCAL citus.multi_shard_modify_mode = 'sequential'";
 
-/// Keeps the old records aside, because their routes depend on the shards that do not exist yet.
-const ADD_ROUTES: &str = "LOCK TABLE kv_requests;
-    CREATE TEMPORARY TABLE old_requests ON COMMIT DROP AS SELECT * FROM kv_requests;
-    TRUNCATE kv_requests;
-    ALTER TABLE kv_requests DROP CONSTRAINT kv_requests_pkey;
-    ALTER TABLE kv_requests ADD route text COLLATE \"C\", ADD PRIMARY KEY (key, route);
-    SELECT create_distributed_table('kv_requests', 'route', colocate_with => 'kv')";
+const ARE_RECORDS_COLOCATED: &str = "SELECT count(*) = 2 AND count(DISTINCT colocationid) = 1 \
+    FROM pg_dist_partition WHERE logicalrelid IN ('kv'::regclass, 'kv_requests'::regclass)";
 
-const COPY_UNEXPIRED: &str = "INSERT INTO kv_requests (key, record, stamp, prior, route)
+const DISTRIBUTE_RECORDS: &str = "SELECT create_distributed_table('kv_requests', 'route', \
+    colocate_with => 'kv'); SELECT truncate_local_data_after_distributing_table('kv_requests')";
+
+const COPY_OLD_RECORDS: &str = "INSERT INTO kv_requests (key, record, stamp, prior, route)
     SELECT key, record, stamp, prior, route FROM old_requests, unnest($1::text[]) AS route
-    WHERE stamp > (extract(epoch FROM now()) - $2::bigint) * 1000000";
+    ON CONFLICT DO NOTHING";
 
 /// Keeps the newest record for each idempotency key.
-const REMOVE_ROUTES: &str = "SELECT undistribute_table('kv_requests');
-    DELETE FROM kv_requests WHERE (key, route) IN (
+const REMOVE_ROUTES: &str = "DELETE FROM kv_requests WHERE (key, route) IN (
         SELECT key, route FROM (
             SELECT key, route, row_number() OVER (PARTITION BY key ORDER BY stamp DESC) AS rank
             FROM kv_requests
         ) AS ranked WHERE rank > 1);
     ALTER TABLE kv_requests DROP COLUMN route;
     ALTER TABLE kv_requests ADD PRIMARY KEY (key);
-    DROP FUNCTION kv_enter";
+    DROP FUNCTION IF EXISTS kv_enter";
 
 /// Returns `false` if the store already has the routing of `config`.
 pub(crate) async fn switch_routing(config: PostgresConfig) -> Result<bool, OpenError> {
@@ -67,51 +66,98 @@ pub(crate) async fn switch_routing(config: PostgresConfig) -> Result<bool, OpenE
 }
 
 async fn switch(client: &Client, routing: Routing) -> Result<bool, SchemaError> {
-    if stored_routing(client).await? == routing {
+    let is_change = stored_routing(client).await? != routing;
+    if routing == Routing::Workers {
+        check_citus(client).await?;
+        check_hash(client, "worker_hash").await?;
+    } else if !is_change {
         return Ok(false);
     }
-    if routing == Routing::Workers {
-        if !is_distributed(client, &SchemaQualifier::default()).await? {
-            let reason = "the table is not distributed; add --distribute";
-            return Err(SchemaError::CannotRoute(reason.into()));
-        }
-        check_citus_version(client).await?;
-        check_hash(client, "worker_hash").await?;
-    }
-    if has_running_nodes(client).await? {
+    if is_change && has_running_nodes(client).await? {
         let reason = "a node is still running; stop all nodes before you change the routing";
         return Err(SchemaError::Failed(reason.into()));
     }
 
     let deadline = Instant::now() + Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     begin_with_schema_lock(client, deadline).await?;
-    // Another command may have switched the store in the meantime.
-    if stored_routing(client).await? == routing {
-        return Ok(false);
-    }
-
     let lock_timeout = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_WAIT_MS_MAX}");
-    client.batch_execute(&format!("{lock_timeout}; {PREPARE}")).await?;
-    match routing {
-        Routing::Workers => route_to_workers(client).await?,
-        Routing::Coordinator => client.batch_execute(REMOVE_ROUTES).await?,
+    client.batch_execute(&format!("{lock_timeout}; {ONE_CONNECTION_PER_WORKER}")).await?;
+
+    // Another command may have switched the store in the meantime.
+    let is_change = stored_routing(client).await? != routing;
+    if is_change {
+        change_columns(client, routing).await?;
     }
-    store_routing(client, routing).await?;
+    if routing == Routing::Workers {
+        distribute_records(client).await?;
+        copy_old_records(client).await?;
+    }
 
     client.batch_execute("COMMIT").await?;
-    Ok(true)
+    Ok(is_change)
 }
 
-async fn route_to_workers(client: &Client) -> Result<(), SchemaError> {
-    create_guard(client).await?;
-    client.batch_execute(ADD_ROUTES).await?;
+async fn change_columns(client: &Client, routing: Routing) -> Result<(), Error> {
+    // Closing the fence makes the nodes forget the entries of an earlier Redis cache.
+    client.batch_execute(include_str!("../sql/fence_close.sql")).await?;
 
-    let routes: Vec<_> = load_map(client).await?.iter().map(|it| it.legacy_route()).collect();
-    let kept_seconds = IDEMPOTENCY_KEPT_SECONDS.cast_signed();
-    client
-        .execute_typed(COPY_UNEXPIRED, &[(&routes, Type::TEXT_ARRAY), (&kept_seconds, Type::INT8)])
-        .await?;
+    match routing {
+        Routing::Workers => {
+            let add_routes = format!(
+                "DELETE FROM kv_requests WHERE {expired};
+                ALTER TABLE kv_requests DROP CONSTRAINT kv_requests_pkey,
+                    ADD route text COLLATE \"C\" DEFAULT '{PART_PREFIX}{LEGACY_ROUTE_MARK}0';
+                ALTER TABLE kv_requests ALTER route DROP DEFAULT, ADD PRIMARY KEY (key, route)",
+                expired = expired_condition()
+            );
+            client.batch_execute(&add_routes).await?;
+        }
+        Routing::Coordinator => {
+            undistribute_records(client).await?;
+            client.batch_execute(REMOVE_ROUTES).await?;
+        }
+    }
+    store_routing(client, routing).await
+}
+
+/// Gives each shard of entries a shard of records, unless it has one.
+async fn distribute_records(client: &Client) -> Result<(), Error> {
+    if client.query_typed_one(ARE_RECORDS_COLOCATED, &[]).await?.try_get(0)? {
+        return Ok(());
+    }
+
+    create_guard(client).await?;
+    undistribute_records(client).await?;
+    client.batch_execute(DISTRIBUTE_RECORDS).await
+}
+
+/// A restored dump has an ordinary table, possibly on a server without Citus.
+async fn undistribute_records(client: &Client) -> Result<(), Error> {
+    if !has_citus(client).await? {
+        return Ok(());
+    }
+    let sql = "SELECT undistribute_table(logicalrelid) FROM pg_dist_partition \
+        WHERE logicalrelid = 'kv_requests'::regclass";
+    client.batch_execute(sql).await
+}
+
+/// Makes sure that every shard has the unexpired records from before the switch.
+async fn copy_old_records(client: &Client) -> Result<(), SchemaError> {
+    let collect = format!(
+        "CREATE TEMPORARY TABLE old_requests ON COMMIT DROP AS
+        SELECT DISTINCT ON (key) key, record, stamp, prior FROM kv_requests
+        WHERE route ~ '^{PART_PREFIX}{LEGACY_ROUTE_MARK}[0-9]+$' AND NOT ({expired})",
+        expired = expired_condition()
+    );
+    client.batch_execute(&collect).await?;
+
+    let routes: Vec<_> = load_map(client).await?.iter().map(Placement::legacy_route).collect();
+    client.execute_typed(COPY_OLD_RECORDS, &[(&routes, Type::TEXT_ARRAY)]).await?;
     Ok(())
+}
+
+fn expired_condition() -> String {
+    format!("stamp <= (extract(epoch FROM now()) - {IDEMPOTENCY_KEPT_SECONDS}) * 1000000")
 }
 
 /// Creates the guard in the schema of `kv` and for its owner, whoever runs the switch.
@@ -122,7 +168,14 @@ async fn create_guard(client: &Client) -> Result<(), Error> {
     let owner: &str = row.try_get(1)?;
 
     client.batch_execute(include_str!("../sql/create_guard.sql")).await?;
-    client.batch_execute(&format!("ALTER FUNCTION kv_enter OWNER TO {owner}")).await
+    client.batch_execute(&format!("ALTER FUNCTION kv_enter OWNER TO {owner}")).await?;
+
+    // Citus fails to quote the schema's name in this GRANT, which only changed defaults require.
+    let is_public = "SELECT has_function_privilege('public', 'kv_enter(bigint)', 'EXECUTE')";
+    if !client.query_typed_one(is_public, &[]).await?.try_get::<_, bool>(0)? {
+        client.batch_execute("GRANT EXECUTE ON FUNCTION kv_enter TO PUBLIC").await?;
+    }
+    Ok(())
 }
 
 /// A node that was killed leaves its row in the fence, but the row no longer changes.

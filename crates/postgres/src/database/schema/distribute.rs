@@ -100,7 +100,7 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
     Ok((migrations_run, outcome))
 }
 
-async fn has_citus(client: &Client) -> Result<bool, Error> {
+pub(crate) async fn has_citus(client: &Client) -> Result<bool, Error> {
     client.query_typed_one(HAS_EXTENSION, &[]).await?.try_get(0)
 }
 

@@ -5,7 +5,10 @@
 
 use tokio_postgres::{Client, Error};
 
-use crate::database::{config::Routing, errors::connect::SchemaError};
+use super::distribute::is_distributed;
+use crate::database::{
+    config::Routing, errors::connect::SchemaError, statements::qualifier::SchemaQualifier,
+};
 
 pub(super) const MARKER_NAME: &str = "worker_routing";
 const MARKER_VERSION: i32 = 7;
@@ -39,9 +42,18 @@ pub(crate) async fn check_routing(client: &Client, routing: Routing) -> Result<(
     match (stored_routing(client).await?, routing) {
         (Routing::Workers, Routing::Coordinator) => Err(SchemaError::RoutesToWorkers),
         (Routing::Coordinator, Routing::Workers) => Err(SchemaError::RoutesToCoordinator),
-        (Routing::Workers, Routing::Workers) => check_citus_version(client).await,
+        (Routing::Workers, Routing::Workers) => check_citus(client).await,
         (Routing::Coordinator, Routing::Coordinator) => Ok(()),
     }
+}
+
+/// Fails unless a tested version of Citus has distributed the entries.
+pub(crate) async fn check_citus(client: &Client) -> Result<(), SchemaError> {
+    if !is_distributed(client, &SchemaQualifier::default()).await? {
+        let reason = "the table is not distributed; run `kvstore migrate --distribute`";
+        return Err(SchemaError::CannotRoute(reason.into()));
+    }
+    check_citus_version(client).await
 }
 
 pub(crate) async fn check_citus_version(client: &Client) -> Result<(), SchemaError> {

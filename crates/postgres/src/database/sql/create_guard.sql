@@ -1,7 +1,7 @@
 -- The guard of routing/mod.rs. Citus copies it to every worker, including later ones. It runs with the
 -- rights of the tables' owner, because only the owner may lock a shard. Every name and operator is
 -- qualified, which protects against the caller's search_path at a lower cost than setting one.
-CREATE FUNCTION kv_enter(shard bigint) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER AS $$
+CREATE OR REPLACE FUNCTION kv_enter(shard bigint) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
     -- Mode 5 is a share lock. An expression is cheaper than PERFORM.
     is_locked boolean := pg_catalog.lock_shard_metadata(5, ARRAY[shard]) IS NOT NULL;
@@ -14,4 +14,3 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
-GRANT EXECUTE ON FUNCTION kv_enter TO PUBLIC;

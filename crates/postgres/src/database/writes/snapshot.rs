@@ -102,7 +102,9 @@ impl SnapshotReader {
             long_work::run(|| is_long, build).await.map_err(AttemptFailure::Final)?;
 
         let greatest_stored = snapshot.rows.values().map(|stored| stored.header.revision).max();
-        if let Some(routing) = self.routing.as_ref().filter(|_| self.pool.is_for_shard()) {
+        if self.pool.is_for_shard()
+            && let Some(routing) = &self.routing
+        {
             let revisions =
                 routing.take_revisions(batches.len(), greatest_stored.unwrap_or_default());
             snapshot.revisions = revisions.await.map_err(AttemptFailure::Final)?;

@@ -135,8 +135,8 @@ impl GuessedRun {
             return Verification::Failed;
         }
 
-        let exists = |key| matches!(self.reads.known.get(key), Some(Some(_)));
-        if !self.is_cut_short && !keys.iter().any(exists) {
+        let any_exists = keys.iter().any(|key| matches!(self.reads.known.get(key), Some(Some(_))));
+        if !self.is_cut_short && !any_exists {
             return Verification::Right;
         }
 

@@ -13,7 +13,17 @@ const ROUTING: &str = "routing";
 
 /// Returns nothing for a store that sends all requests through its coordinator, as the settings say.
 pub(super) fn diagnose_routing(routes: anyhow::Result<Vec<WorkerRoute>>) -> Vec<Diagnosis> {
-    let diagnose = |route: WorkerRoute| match route.problem {
+    match routes {
+        Ok(routes) => routes.into_iter().map(diagnose_route).collect(),
+        Err(error) => {
+            let advice = "change --database-routing, or switch the store with `kvstore migrate`";
+            vec![Diagnosis::problem(ROUTING, format!("{error:#}"), advice)]
+        }
+    }
+}
+
+fn diagnose_route(route: WorkerRoute) -> Diagnosis {
+    match route.problem {
         None => {
             Diagnosis::ok(ROUTING, format!("this machine reaches the worker {}", route.address))
         }
@@ -21,14 +31,6 @@ pub(super) fn diagnose_routing(routes: anyhow::Result<Vec<WorkerRoute>>) -> Vec<
             let advice = "let this machine connect to the address that Citus has for the worker, \
                 with the role, password and TLS settings of the coordinator";
             Diagnosis::problem(ROUTING, detail, advice)
-        }
-    };
-
-    match routes {
-        Ok(routes) => routes.into_iter().map(diagnose).collect(),
-        Err(error) => {
-            let advice = "change --database-routing, or switch the store with `kvstore migrate`";
-            vec![Diagnosis::problem(ROUTING, format!("{error:#}"), advice)]
         }
     }
 }

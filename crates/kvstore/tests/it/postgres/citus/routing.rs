@@ -161,6 +161,15 @@ fn hung_worker_delays_only_its_own_keys() {
     assert!(wire.query(&format!("GET {}", hung_keys[0])).starts_with("-TRYAGAIN"));
     node.wait_for(&format!(":{} does not respond", deployment.port_of(0)));
 
+    // Later checks fail while they connect. Requests must not start to wait again because of that.
+    let mut probe = RespClient::connect(node);
+    for _ in 0..15 {
+        probe.send(&encode(&[split_command(&format!("GET {}", hung_keys[0]))])).expect("a request");
+        deployment.sql("SELECT pg_sleep(1)");
+        assert!(probe.has_reply(), "a request has waited for the hung worker");
+        assert!(probe.next().starts_with("-TRYAGAIN"));
+    }
+
     deployment.citus.proxies[0].heal();
     eventually("the node is healthy", || node.health("/status") == "healthy");
     succeed(&mut wire, &format!("GET {}", hung_keys[0]));

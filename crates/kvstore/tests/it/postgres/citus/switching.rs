@@ -1,12 +1,13 @@
 //! Tests that a store switches between the two kinds of routing without losing anything.
 
-use kvstore_testkit::http_status;
+use kvstore_testkit::{CitusCluster, http_status};
+use rustix::process::Signal;
 
-use super::{COORDINATOR, Deployment, WORKERS};
+use super::{COORDINATOR, Deployment, WORKERS, options};
 use crate::support::{
     collections::{PAGED_LENGTH, add, succeed},
     resp_client::{RespClient, SMALL_PAGES},
-    running::{JSON, ServerProcess},
+    running::{JSON, ServerProcess, eventually},
 };
 
 const SCHEMA_VERSION: &str = "SELECT max(version) FROM refinery_schema_history";
@@ -134,4 +135,101 @@ fn switch_leaves_field_ttls_to_their_own_step() {
     node.stop();
     deployment.switch_to(COORDINATOR);
     assert_eq!(deployment.sql(SCHEMA_VERSION), "6");
+}
+
+/// Sends each key's increment again, and checks that none of them is applied twice.
+fn assert_retries_are_recognized(deployment: &Deployment, keys: &[String]) {
+    let node = deployment.serve(&[]);
+    for key in keys {
+        assert_eq!(increment(&node, key, key), (201, "1".into()), "{key}");
+    }
+    node.stop();
+}
+
+/// Returns a routed store with idempotency records from before and after its switch, and their keys.
+fn store_with_records() -> (Deployment, Vec<String>) {
+    let mut deployment = Deployment::start(COORDINATOR);
+    let keys = Vec::from_iter((0..60).map(|number| format!("key-{number}")));
+    assert_retries_are_recognized(&deployment, &keys[..40]);
+    deployment.switch_to(WORKERS);
+    assert_retries_are_recognized(&deployment, &keys);
+    (deployment, keys)
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn migrate_adapts_the_records_to_new_shards() {
+    let (deployment, keys) = store_with_records();
+    for (shards, cascades) in [(9, true), (3, false)] {
+        deployment.sql(&format!(
+            "SELECT alter_distributed_table('kv', shard_count := {shards}, \
+             cascade_to_colocated := {cascades})"
+        ));
+        if !cascades {
+            assert!(deployment.command(&["serve"], 2).contains("kvstore migrate"));
+        }
+
+        deployment.command(&["migrate"], 0);
+        assert_retries_are_recognized(&deployment, &keys);
+    }
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn dump_is_restored_with_either_routing() {
+    let (source, keys) = store_with_records();
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("dump");
+    let mut dump = source.citus.coordinator.tool("pg_dump").expect("pg_dump");
+    dump.args(["--format=custom", "--schema=public", "postgres", "--file"]).arg(&file);
+    assert!(dump.status().expect("a dump").success());
+
+    for (routing, flags) in [(WORKERS, &["--distribute"][..]), (COORDINATOR, &[])] {
+        let citus = CitusCluster::start(2, &options(&[("citus.shard_count", "7")]));
+        let target = Deployment { citus: citus.expect("a cluster"), routing };
+        // The schema exists already, which is an error that does not stop the restore.
+        let mut restore = target.citus.coordinator.tool("pg_restore").expect("pg_restore");
+        restore.arg("--dbname=postgres").arg(&file).output().expect("a restore");
+
+        let refusal = target.command(&["serve", "--database-routing", WORKERS], 2);
+        assert!(refusal.contains("kvstore migrate --distribute"), "{refusal}");
+        target.command(&[&["migrate"], flags].concat(), 0);
+        assert_retries_are_recognized(&target, &keys);
+    }
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn schema_name_may_need_quotes() {
+    let citus = CitusCluster::start(2, &options(&[])).expect("a cluster");
+    let schema = r#""My kv-Store""#;
+    citus.sql(&format!("CREATE SCHEMA {schema} AUTHORIZATION kv")).expect("a schema");
+    citus.sql(&format!("ALTER ROLE kv SET search_path = {schema}")).expect("a setting");
+
+    let mut deployment = Deployment::on(citus, WORKERS);
+    let keys = ["first".to_owned(), "second".to_owned()];
+    for routing in [COORDINATOR, WORKERS] {
+        assert_retries_are_recognized(&deployment, &keys);
+        deployment.switch_to(routing);
+    }
+    assert_retries_are_recognized(&deployment, &keys);
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn node_that_was_paused_during_a_switch_says_why_it_fails() {
+    let mut deployment = Deployment::start(COORDINATOR);
+    for routing in [WORKERS, COORDINATOR] {
+        let node = deployment.serve(&[]);
+        increment(&node, "before", routing);
+        node.signal(Signal::STOP);
+        deployment.switch_to(routing);
+        node.signal(Signal::CONT);
+
+        eventually("the node is not ready", || {
+            assert_eq!(increment(&node, "after", "after").0, 503);
+            http_status(&node.http_get("/readyz")) == 503
+        });
+        node.wait_for("--database-routing");
+    }
 }
