@@ -65,7 +65,7 @@ impl IdempotencyPruner {
 async fn remove_until(pool: &ConnectionPool, cutoff: i64) -> Result<u64, StoreError> {
     let limit = bigint(REMOVED_MAX);
     retried!(pool, pooled => pooled.with_session_settings(
-        TransactionKind::Cleanup,
+        TransactionKind::Search,
         pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit]),
     ))
 }

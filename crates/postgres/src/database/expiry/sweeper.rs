@@ -214,7 +214,7 @@ impl Sweeper {
             [&span.now.as_micros(), &limit, &tombstones_until, &span.oldest.as_micros()];
 
         let row = retried!(self.pool, pooled => pooled.with_session_settings(
-            TransactionKind::Cleanup,
+            TransactionKind::Search,
             pooled.query_one(&pooled.statements.reclaim, &parameters),
         ))?;
         Ok(Reclaimed { rows: rows::count(&row, 0)?, entries: rows::count(&row, 1)? })
@@ -249,7 +249,7 @@ impl Sweeper {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = tombstone_expiry(now);
             retried!(self.pool, pooled => pooled.with_session_settings(
-                TransactionKind::Cleanup,
+                TransactionKind::Search,
                 pooled.execute(&pooled.statements.write_tombstones, &[&keys, &revisions, &until]),
             ))?;
         }
@@ -257,7 +257,7 @@ impl Sweeper {
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
             retried!(self.pool, pooled => pooled.with_session_settings(
-                TransactionKind::Cleanup,
+                TransactionKind::Search,
                 pooled.execute(&pooled.statements.remove, &[&keys, &revisions, &now.as_micros()]),
             ))?;
         }

@@ -59,7 +59,7 @@ impl FeedTrimmer {
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
 
         let row = retried!(self.pool, pooled => pooled.with_session_settings(
-            TransactionKind::Cleanup,
+            TransactionKind::Search,
             pooled.query_opt(&pooled.statements.feed_trim, &parameters),
         ))?;
         let Some(row) = row else { return Ok(false) };

@@ -70,8 +70,8 @@ pub(crate) enum TransactionKind {
     Snapshot,
     /// A write of named rows, whose commit must wait for the disk.
     Write,
-    /// A write that searches for its rows.
-    Cleanup,
+    /// Reads or writes that search for their rows, without a common snapshot.
+    Search,
 }
 
 /// The planner's settings that are turned off, so that every statement follows an index.
@@ -87,7 +87,7 @@ pub(super) const DISABLED_PLANS: [&str; 4] =
 pub(super) struct BeginStatements {
     snapshot: Vec<String>,
     write: Vec<String>,
-    cleanup: Vec<String>,
+    search: Vec<String>,
 }
 
 impl BeginStatements {
@@ -96,7 +96,7 @@ impl BeginStatements {
         let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         if pooling == PoolingMode::Session {
             let write = vec!["BEGIN".to_owned()];
-            return Self { snapshot: vec![snapshot.into()], cleanup: write.clone(), write };
+            return Self { snapshot: vec![snapshot.into()], search: write.clone(), write };
         }
 
         let limits = format!(
@@ -116,7 +116,7 @@ impl BeginStatements {
 
         Self {
             snapshot: vec![format!("{snapshot}; {limits}; {plans}")],
-            cleanup: vec![format!("{write}; {plans}")],
+            search: vec![format!("{write}; {plans}")],
             write: vec![write],
         }
     }
@@ -132,15 +132,15 @@ impl BeginStatements {
 
         // Citus forwards the whole message that contains a setting, so each setting is sent in a
         // separate message.
-        for messages in [&mut self.snapshot, &mut self.write, &mut self.cleanup] {
+        for messages in [&mut self.snapshot, &mut self.write, &mut self.search] {
             messages.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
         }
-        for messages in [&mut self.write, &mut self.cleanup] {
+        for messages in [&mut self.write, &mut self.search] {
             messages.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
             messages.extend(statement_limits());
             messages.push(ENABLE_WARNINGS.into());
         }
-        for messages in [&mut self.snapshot, &mut self.cleanup] {
+        for messages in [&mut self.snapshot, &mut self.search] {
             messages.extend(plan_settings("off"));
         }
     }
@@ -149,7 +149,7 @@ impl BeginStatements {
         match kind {
             TransactionKind::Snapshot => &self.snapshot,
             TransactionKind::Write => &self.write,
-            TransactionKind::Cleanup => &self.cleanup,
+            TransactionKind::Search => &self.search,
         }
     }
 }

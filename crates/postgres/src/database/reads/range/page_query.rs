@@ -80,7 +80,10 @@ impl<'a> PageQuery<'a> {
         &self,
         pooled: &PooledConnection,
     ) -> Result<Vec<Row>, Error> {
-        let begin = pooled.begin_transaction(TransactionKind::Snapshot);
+        // The shards of Citus share no snapshot, so their transaction only carries the settings.
+        let kind =
+            if pooled.is_distributed { TransactionKind::Search } else { TransactionKind::Snapshot };
+        let begin = pooled.begin_transaction(kind);
         let (begun, rows) = tokio::join!(biased; begin, self.send(pooled, InlineValues::None));
         begun?;
         rows
