@@ -50,6 +50,7 @@ export function Folder({ at, name, model, tabIndex, whole }) {
   return html`<${Row} at=${at} kind="folder">
     <span role="cell" class="sign"><${Icon} name="folder" /></span>
     <span role="cell" class="name"><a href=${link({ prefix: name })} title=${escapeName(name)} tabIndex=${tabIndex}><${Name} name=${name} ...${model} /></a></span>
+    <span role="cell" class="type">folder</span>
     <span role="cell" class="amount"><span class="count">${keyCount(count)}</span><${Share} count=${count} whole=${whole} /></span>
     <span role="cell" class="size">${count && `${size(count.bytes)}${count.state === "exact" ? "" : "+"}`}</span>
   <//>`;

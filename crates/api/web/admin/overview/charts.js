@@ -3,7 +3,7 @@
 
 import { html, useEffect, useRef, useState } from "../preact.js";
 import uPlot from "../uplot.js";
-import { Panel, compact, latency } from "./parts.js";
+import { Panel, compact, estimatedLatency } from "./parts.js";
 
 /** @import { Measure, Point } from "./metrics.js" */
 /** @typedef {{measure: Measure, label: string, color: string}} Line `color` is the name of a CSS variable. */
@@ -16,7 +16,7 @@ const SHOWN_SECONDS_MIN = 60;
 const CHARTS = [
   { id: "rates", title: "Requests per second", format: compact, axisMin: 1,
     lines: [{ measure: "http", label: "HTTP", color: "--accent" }, { measure: "redis", label: "Redis", color: "--number" }] },
-  { id: "latency", title: "Latency, 99th percentile", format: latency, axisMin: 0.001,
+  { id: "latency", title: "Latency, 99th percentile", format: estimatedLatency, axisMin: 0.001,
     lines: [{ measure: "httpLatency", label: "HTTP", color: "--accent" }, { measure: "redisLatency", label: "Redis", color: "--number" }] },
   { id: "rejections", title: "Failures per second", format: compact, axisMin: 1,
     lines: [{ measure: "rejected", label: "Rejected (HTTP and Redis)", color: "--danger" }, { measure: "redisErrors", label: "Redis errors", color: "--number" }] },

@@ -26,6 +26,13 @@ export const percent = new Intl.NumberFormat("en", { style: "percent", maximumFr
 export const latency = (seconds) => (seconds < 0.9995 ? `${compact(seconds * 1000)} ms` : `${compact(seconds)} s`);
 
 /**
+ * Formats a percentile of a histogram, whose buckets justify no more than two digits.
+ * @param {number} seconds
+ * @returns {string}
+ */
+export const estimatedLatency = (seconds) => latency(Number(seconds.toPrecision(2)));
+
+/**
  * @param {{id: string, title: string, aside?: unknown, error?: Error, children: unknown}} properties
  * @returns {unknown}
  */

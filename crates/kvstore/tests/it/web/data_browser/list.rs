@@ -50,7 +50,7 @@ fn counts_are_exact_show_percentages_and_update_live(backend: Backend) {
     );
     let browser = Browser::start();
     open(&browser, &server);
-    wait_for_row(&browser, "big/", "12,000 keys");
+    wait_for_row(&browser, "big/", "folder 12,000 keys");
     wait_for_row(&browser, "small/", "3,000 keys");
     // Shares are measured in bytes, so they change even if the number of keys does not.
     import_items(&server, &[json!({ "key": "small/0", "value": "x".repeat(840_000) })]);

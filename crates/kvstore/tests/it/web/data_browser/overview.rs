@@ -62,6 +62,9 @@ fn page_shows_space_growth_and_slow_clients_with_markup_as_text() {
         ) == true
     });
     wait_in(&browser, "#slow-log", &format!("{MARKUP}:jobs {MARKUP}worker 127.0.0.1:"));
+    let latencies = "[...document.querySelectorAll('#latency strong')].map((at) => at.innerText)";
+    let has_two_digits = r"(shown) => /^(0\.0*)?\d\.?\d?0* m?s$/.test(shown)";
+    browser.wait("latencies with two digits", &format!("{latencies}.every({has_two_digits})"));
     browser.screenshot("overview");
     browser.click("#space tr + tr button");
     wait_in(&browser, "#space", &format!("in 1 key under {MARKUP}:"));
