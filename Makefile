@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-image test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 # A line that starts with "##" begins a section of the help, and "##" after a target describes it.
 FORMAT_HELP := sed -nE 's/^\#\# (.*)/\n\1:/p; s/^([a-z-]+):.*\#\# /  \1\t/p' | expand -t 20
@@ -124,22 +124,28 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
 	$(RUN_TESTS) --nocapture --jobs 1
 
-# FROM names the commit to upgrade from; the default is the last release, or a pre-release commit until there is one.
-FROM ?= 54dd8e0f
+# FROM names the commit to upgrade from. The default is the previous release, 0.1.0.
+FROM ?= 9a391e4d
 # Some tests need a binary from before a certain feature.
 WITHOUT_COLLECTIONS := 3701b02
 WITHOUT_RESERVE := 96166b99
+WITHOUT_FIELD_TTLS := 54dd8e0f
 EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
 	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
 	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) "$(EARLIER)") && \
 	KVSTORE_TEST_BINARY_WITHOUT_RESERVE=$$(scripts/build-commit.sh $(WITHOUT_RESERVE) "$(EARLIER)") && \
-	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS KVSTORE_TEST_BINARY_WITHOUT_RESERVE && \
+	KVSTORE_TEST_BINARY_WITHOUT_FIELD_TTLS=$$(scripts/build-commit.sh $(WITHOUT_FIELD_TTLS) "$(EARLIER)") && \
+	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_{COLLECTIONS,RESERVE,FIELD_TTLS} && \
 	$(RUN_TESTS) --nocapture --jobs 1
 
 test-production: deps-system ## Follow the production guide on four Debian containers, and check the result
 	cargo build --locked --workspace --bins --examples
 	scripts/test-production.sh $(BIN)/../debug/kvstore
+
+test-image: root-access deps ## Build the container image with Buildah, and keep a key across two containers
+	scripts/install-deps.sh image
+	scripts/test-image.sh
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10

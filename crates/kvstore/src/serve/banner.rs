@@ -31,11 +31,14 @@ impl Banner<'_> {
 
         let mut text = String::new();
         let _ = writeln!(text, "kvstore {} is serving", env!("CARGO_PKG_VERSION"));
+
+        // Test fixtures read these two lines, so their text and order must not change.
         let _ = writeln!(text, "  API      {root}/kv-store/v1/");
         if let Some(address) = self.redis {
             let scheme = self.scheme.replace("http", "redis");
             let _ = writeln!(text, "  Redis    {scheme}://{}", local_client_address(address));
         }
+
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
         let _ = writeln!(text, "  health   {root}/kv-store/v1/health/   metrics {root}/metrics");

@@ -50,7 +50,7 @@ impl ModelPlan {
         pause_max: Duration::from_millis(2),
         expects_corruption: false,
     };
-    /// A cluster refuses field TTLs while any of its nodes runs 54dd8e0f.
+    /// The earlier binary may lack field TTLs, which the whole cluster then refuses.
     pub(crate) const MIXED_VERSIONS: Self =
         Self { families: commands::WITHOUT_FIELD_TTLS, ..Self::MIXED };
     /// There is only one team, so that no write to another key shares a commit.

@@ -37,7 +37,7 @@ const COLLECTIONS: GatedFeature = GatedFeature {
 };
 
 const FIELD_TTLS: GatedFeature = GatedFeature {
-    earlier_binary: "KVSTORE_TEST_EARLIER_BINARY",
+    earlier_binary: "KVSTORE_TEST_BINARY_WITHOUT_FIELD_TTLS",
     write: "HSETEX gated PXAT 7258118400000 FIELDS 1 f v",
     read: "HPEXPIRETIME gated FIELDS 1 f",
     stored: "[:7258118400000]",
@@ -89,6 +89,11 @@ fn assert_rejected_as_newer(command: Command) {
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn rolling_upgrade_works_with_either_version_as_leader() {
     upgrade_one_node_at_a_time("KVSTORE_TEST_EARLIER_BINARY");
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn rolling_upgrade_works_from_a_binary_without_collections() {
     upgrade_one_node_at_a_time("KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS");
 }
 

@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 
 use super::{
     ROOT_TOKEN,
-    difference::{abbreviate, diff_json},
+    difference::{abbreviate, diff_json, without_version},
     fixture_path,
     recording::{RecordedLine, replay_and_compare},
     tarball,
@@ -50,11 +50,11 @@ struct RecordedCommand {
 }
 
 /// Removes the parts of `text` that vary between runs, including revisions, which depend on the
-/// number of earlier writes, and the commit of the build.
+/// number of earlier writes, and the version and commit of the build.
 fn comparable(text: &str) -> String {
     let lines =
         text.lines().map(|line| if line.starts_with("commit ") { "commit <id>" } else { line });
-    let text = normalized(&lines.collect::<Vec<_>>().join("\n"));
+    let text = without_version(&normalized(&lines.collect::<Vec<_>>().join("\n")));
     let mut parts = text.split("revision");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |before, part| {

@@ -18,6 +18,17 @@ const VARYING_FIELDS: &[&str] = &[
     "seconds",
 ];
 
+/// The versions of kvstore that a recording may contain, and that of this build.
+const VERSIONS: [&str; 3] = ["0.1.0", "0.2.0", env!("CARGO_PKG_VERSION")];
+
+/// Hides the version of kvstore in a command's output or in a metric's labels.
+pub(super) fn without_version(text: &str) -> String {
+    VERSIONS.iter().fold(text.to_owned(), |text, version| {
+        text.replace(&format!("kvstore {version}"), "kvstore <version>")
+            .replace(&format!("version=\"{version}\""), "version=\"<version>\"")
+    })
+}
+
 /// Appends to `found` the path of every part of a JSON value that was removed or changed.
 pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) {
     match (recorded, current) {
@@ -26,6 +37,8 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
         (Value::String(recorded), Value::String(current))
             if prefix_before_secret(recorded)
                 .is_some_and(|recorded| Some(recorded) == prefix_before_secret(current)) => {}
+        (Value::String(recorded), Value::String(current))
+            if [recorded, current].iter().all(|text| VERSIONS.contains(&text.as_str())) => {}
         (Value::Object(recorded), Value::Object(current)) => {
             for (name, recorded) in recorded {
                 let path = format!("{path}/{name}");

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{
     ROOT_TOKEN,
-    difference::{abbreviate, diff_json},
+    difference::{abbreviate, diff_json, without_version},
     exchange::{RawResponse, send},
     recording::{RecordedLine, replay_and_compare},
 };
@@ -217,10 +217,11 @@ impl RecordedLine for RecordedExchange {
         if let (RecordedBody::Metrics(recorded), RecordedBody::Metrics(current_body)) =
             (recorded, current_body)
         {
+            let current: Vec<_> = current_body.iter().map(|line| without_version(line)).collect();
             found.extend(
                 recorded
                     .iter()
-                    .filter(|line| !current_body.contains(line))
+                    .filter(|line| !current.contains(&without_version(line)))
                     .map(|line| format!("{line} is gone")),
             );
             return found;
