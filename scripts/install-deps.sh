@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the prerequisites of a Make target, and installs the missing ones from Debian's archive. It
 # accepts programs that are on the PATH, and leaves no service of a new package enabled.
-# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|generators|spreadsheet]
+# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|generators|spreadsheet|image]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
 #   test    the build packages and the servers that `make test` starts
@@ -10,6 +10,7 @@
 #   queues  Laravel's queue and Symfony Messenger, for `make test-queues`
 #   generators  a JDK and the libraries of the generated clients, for `make test-generators`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
+#   image   Buildah and what makes its base images, for `make test-image`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH=$PATH:$HOME/.cargo/bin:/usr/sbin:/sbin
@@ -44,7 +45,8 @@ case $what in
             libgeronimo-annotation-1.3-spec-java)
         ;;
     spreadsheet) needed=(libreoffice-calc-nogui) ;;
-    *) fail "usage: $0 [build|package|test|lint|system|queues|generators|spreadsheet]" ;;
+    image) needed=(buildah:buildah mmdebstrap:mmdebstrap iproute2:ip jq:jq curl:curl procps:pgrep) ;;
+    *) fail "usage: $0 [build|package|test|lint|system|queues|generators|spreadsheet|image]" ;;
 esac
 
 has() { command -v "$1" >/dev/null; }
