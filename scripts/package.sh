@@ -26,7 +26,7 @@ python3 -B scripts/release/notices.py >"$tree/THIRD-PARTY-NOTICES"
 "$binary" completions fish >"$tree/completions/kvstore.fish"
 # The manual keeps its layout, so that its relative links work.
 mkdir "$tree/doc"
-cp --parents ./*.md docs/*.{md,png,svg} docs/*/*.md {packaging,examples,clients/{js,python},crates/client}/README.md \
+cp --parents ./*.md docs/*.{md,png,svg} docs/*/*.md {packaging,examples,clients,clients/{js,python},crates/client}/README.md \
     examples/*/*.{cfg,conf,json,md,yaml,yml} "$tree/doc"
 
 tar -C "$work" --owner 0 --group 0 -czf "$folder/kvstore-$version-linux-$(uname -m).tar.gz" "kvstore-$version"

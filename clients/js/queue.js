@@ -1,4 +1,4 @@
-/** A job queue of entries and leases, shared with the Python client. docs/guides/recipes.md has the layout of its keys. */
+/** A job queue of entries and leases, shared with the Python client. clients/README.md has the layout of its keys. */
 
 import { backoffMs, sleep } from "./backoff.js";
 import { ConditionFailed } from "./errors.js";

@@ -1,4 +1,4 @@
-"""A job queue of entries and leases, shared with the JavaScript client. docs/guides/recipes.md has the layout of its keys."""
+"""A job queue of entries and leases, shared with the JavaScript client. clients/README.md has the layout of its keys."""
 
 from __future__ import annotations
 

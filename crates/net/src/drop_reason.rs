@@ -1,5 +1,5 @@
-//! The reasons for which a running server closes a client's connection. The server guide lists them
-//! with their limits.
+//! The reasons for which a running server closes a client's connection. `docs/reference/limits.md`
+//! lists them.
 
 use std::{net::SocketAddr, num::NonZeroU32, sync::LazyLock};
 
@@ -56,7 +56,7 @@ impl DropReason {
     pub(crate) fn register_metrics() {
         describe_counter!(
             "kvstore_connections_dropped_total",
-            "Client connections that the server closed. The server guide explains each reason."
+            "Client connections that the server closed. The limits reference explains each reason."
         );
         // Counting zero makes each time series appear before its first event.
         for reason in Self::ALL {

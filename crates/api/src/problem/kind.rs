@@ -87,8 +87,8 @@ kinds! {
     /// A listing with `redis_names=true` has reached a hash with field TTLs, but does not have the
     /// parameter `field_ttls`.
     FieldTtlsOmitted CONFLICT "field-ttls-omitted" "The listing would omit field TTLs"
-    /// A listing of all values has `redis_names=true` but not the parameter `field_ttls`, as in an
-    /// export by an earlier version, and the store has libraries of Redis functions.
+    /// A listing of all values has `redis_names=true` but not the parameter `field_ttls`, and
+    /// the store has libraries of Redis functions.
     LibrariesOmitted CONFLICT "libraries-omitted" "The export would omit function libraries"
     /// The cluster cannot make the requested change to its members in its current state.
     MembershipConflict CONFLICT "members-do-not-fit" "The membership change is not allowed"

@@ -38,11 +38,11 @@ pub(super) struct MigrateCommand {
     #[arg(long, value_name = "STATE", conflicts_with = "distribute")]
     changes: Option<FeedState>,
 
-    /// Allow TTLs for the fields of hashes in a database that an earlier version created
+    /// Allow TTLs for the fields of hashes in a database that does not allow them yet
     ///
-    /// Upgrade every node first. An earlier version cannot read a hash with field TTLs, and no
-    /// longer starts after this step, which cannot be undone. Running nodes notice the change
-    /// within seconds. This also enables Redis functions. A new database has both without this flag.
+    /// Upgrade every node first. A node that cannot read field TTLs no longer starts after this
+    /// step, which cannot be undone. Running nodes notice the change within seconds.
+    /// This also enables Redis functions. A new database has both without this flag.
     #[arg(long, conflicts_with = "distribute")]
     enable_field_ttls: bool,
 }

@@ -42,7 +42,7 @@ const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
  `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or `KVSTORE_DATABASE_URL` is an error, because \
  ignoring it could disable authentication or serve the wrong store.\n\
  - In a path, a leading `~` means the home directory. Other [shell \
- syntax](../operations/server.md#shell-syntax-in-settings), such as `$HOME`, is rejected.\n\
+ syntax](limits.md#shell-syntax-in-settings), such as `$HOME`, is rejected.\n\
  - The server warns about unknown variables that start with `KVSTORE_`.\n\
  - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service \
  address such as `tcp://10.96.0.12:8000`. Set `enableServiceLinks: false` in the pod \

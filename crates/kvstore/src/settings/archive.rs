@@ -32,11 +32,7 @@ pub(crate) struct ArchiveSettings {
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
     /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
-    /// next write immediately.
-    ///
-    /// After startup or a leader change, the lag can be longer, because the server must first list
-    /// the objects in the archive, which takes one request per 1,000 objects. On a new leader, the
-    /// lag in the health field `archive.behind_seconds` is an estimate until this listing finishes.
+    /// next write immediately. After startup or a leader change, the lag can be longer.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     archive_every: Option<u64>,
 

@@ -118,9 +118,6 @@ pub(crate) struct ServerSettings {
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
     /// has a memory limit below 1 GiB, in `memory.max` or `memory.high`, the default is half of that
     /// limit.
-    ///
-    /// Of 512 MiB, requests and responses may use 128 MiB, and RocksDB may use 192 MiB. A cache of
-    /// recently used entries can always use 64 MiB, and borrows what the others do not need.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
@@ -162,11 +159,8 @@ pub(crate) struct ServerSettings {
     /// Maximum number of open connections
     ///
     /// The server allows no more than 16 connections per MiB of `--memory-mb`, even if this setting
-    /// is higher. With the default budget, that is 8,192 connections. If a new connection would
-    /// exceed the limit, the server closes the connection that has been idle longest. If no
-    /// connection has been idle for at least a second, the server closes the one whose client has
-    /// stalled longest mid-request or mid-response. If no connection is idle or stalled, the new
-    /// one can use the health endpoints but gets 503 for everything else.
+    /// is higher. With the default budget, that is 8,192 connections. At the limit, the server closes
+    /// an idle or stalled connection to make room for a new one.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
@@ -176,12 +170,6 @@ pub(crate) struct ServerSettings {
     /// Reads, deletes, pops and tokens with the `reserve` permission continue. Compactions may use
     /// half of this space, and the server raises the threshold while they need more. A value from 1
     /// to 47 counts as 48, unless the volume is smaller than 192 MiB.
-    ///
-    /// In its data directory, the server reserves disk space with a file named `RESERVE`, and inodes
-    /// with a directory named `RESERVED_INODES/`. If another program or a quota exhausts the disk,
-    /// the server releases them so that it can still start, apply the writes in its log and accept
-    /// deletes. If it has too little space to start even then, it exits with code 3 without losing
-    /// data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -190,15 +178,8 @@ pub(crate) struct ServerSettings {
     ///
     /// The log is deleted in files of 64 MiB, so it can use up to three such files more than this.
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
-    ///
-    /// A cluster leader keeps extra log so that other nodes can catch up. For a lagging follower
-    /// that makes progress every 5 seconds, the extra log is limited to 128 MiB or the size of the
-    /// data set, whichever is larger. For a node that needs a Raft snapshot, the limit is 1 GiB or
-    /// the size of the data set, whichever is larger.
-    ///
-    /// The extra log uses at most half of the free disk space above `--free-space-floor-mb`. If
-    /// free space approaches that threshold, a node deletes all log files that crash recovery does
-    /// not need.
+    /// A cluster leader keeps extra log for nodes that lag, and a node that is low on disk space
+    /// keeps less.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
