@@ -151,7 +151,7 @@ test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of t
 	$(BIN)/kvstore-torture ha --failovers 10
 
 test-citus: deps-test ## Crash and stop the workers of a Citus cluster, after you have installed Citus
-	$(RUN_TESTS)
+	$(RUN_TESTS) --jobs 1
 
 models: deps-test ## Run the protocol model checks with larger bounds than make test-system uses
 	$(RUN_TESTS) --nocapture --jobs 1
