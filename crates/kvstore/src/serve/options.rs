@@ -12,8 +12,7 @@ use crate::{
 };
 
 pub(super) fn serve_options(settings: &ServerSettings) -> ServeOptions {
-    let max_connections = resources::connections_max(settings.max_connections)
-        .min(settings.connections_allowed_by_memory());
+    let max_connections = resources::connections_max(settings.connections_max());
     ServeOptions {
         connections: ConnectionLimit::new(max_connections),
         drain: Duration::from_millis(settings.drain_ms),

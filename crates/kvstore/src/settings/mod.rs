@@ -71,7 +71,12 @@ impl ServerSettings {
         addresses.find(|address| !address.ip().is_loopback())
     }
 
-    pub(crate) fn connections_allowed_by_memory(&self) -> usize {
+    /// Returns `--max-connections`, or less if the memory budget does not allow that many.
+    pub(crate) fn connections_max(&self) -> usize {
+        self.max_connections.min(self.connections_allowed_by_memory())
+    }
+
+    fn connections_allowed_by_memory(&self) -> usize {
         usize::try_from(self.memory_mb).unwrap_or(usize::MAX).saturating_mul(CONNECTIONS_PER_MB_MAX)
     }
 

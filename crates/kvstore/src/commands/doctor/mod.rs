@@ -38,9 +38,9 @@ const HEADING_COLUMNS: usize = 8 + 1 + 10;
 
 /// Check this machine and the server settings for problems
 ///
-/// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not
-/// disturb a running server. The checks cover the disk, sync time, TLS files, archive, open-file
-/// limit, memory and clock. On PostgreSQL, they cover the database and the optional Redis cache.
+/// Use the same settings as for `kvstore serve`. The checks change no data and do not disturb a
+/// running server. They cover the disk, sync time, TLS files, archive, open-file limit, memory and
+/// clock. On PostgreSQL, they cover the database and the optional Redis cache.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct DoctorCommand {
@@ -122,7 +122,7 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
         }
     }
 
-    diagnoses.push(files::diagnose(settings.max_connections));
+    diagnoses.push(files::diagnose(settings.connections_max()));
     diagnoses.extend(budget::diagnose(settings.memory_mb));
 
     let last_write = match settings.storage {

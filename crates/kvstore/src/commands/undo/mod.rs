@@ -42,9 +42,10 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 success; 1 the source has no key with the prefix; 130 interrupted \
-    by a signal. Errors of the source have the codes of `kvstore restore`, and errors of the server \
-    have those of `kvstore put`.";
+const HELP: &str = "Exit codes: 0 success; 1 the source has no key with the prefix; 2 invalid \
+    usage, a missing or ambiguous point in time, or a rejected key or request; 3 the source or the \
+    temporary directory is unusable; 4 the source is corrupt; 7 the server or the object storage is \
+    unreachable; 130 interrupted by a signal.";
 
 pub(super) const INCOMPLETE: &str = "the copy is incomplete; pause any workers and run the command \
     again, which also copies the keys that have been deleted since this run copied them";

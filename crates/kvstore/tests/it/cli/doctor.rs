@@ -1,6 +1,10 @@
 //! Tests what `kvstore doctor` reports on healthy and misconfigured machines.
 
-use std::{fs, path::Path, process::Output};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Output},
+};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -162,7 +166,26 @@ fn unusable_data_directory_is_reported_with_advice() {
 }
 
 #[test]
-fn memory_file_limit_and_token_settings_are_checked() {
+fn file_limit_is_compared_with_the_connections_that_the_server_would_allow() {
+    let dir = TempDir::new().expect("a directory");
+    for (settings, expected_level, connections) in [
+        ("--memory-mb 512", "warning", " 8192 connections"),
+        ("--memory-mb 512 --max-connections 3000", "warning", " 3000 connections"),
+        ("--memory-mb 512 --max-connections 1000", "ok", " 1000 connections"),
+        ("--memory-mb 64", "ok", " 1024 connections"),
+    ] {
+        let script = format!("ulimit -n 6000; exec \"$0\" doctor -o json {settings} \"$@\"");
+        let mut shell = Command::new("/bin/sh");
+        shell.env_clear().args(["-c", &script, env!("CARGO_BIN_EXE_kvstore")]);
+        shell.args(["--listen", &free_address(), "--data-dir"]).arg(dir.path().join("data"));
+
+        let (level, detail, _) = check_result(&run(shell, b""), 0, "files");
+        assert!(level == expected_level && detail.contains(connections), "{settings}: {detail}");
+    }
+}
+
+#[test]
+fn memory_and_token_settings_are_checked() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let address = free_address();
@@ -172,12 +195,6 @@ fn memory_file_limit_and_token_settings_are_checked() {
         "memory",
     );
     assert!(level == "problem" && advice.contains("--memory-mb"), "{detail}: {advice}");
-    let (level, detail, _) = check_result(
-        &doctor(&data, &["--listen", &address, "--max-connections", "100000000", "-o", "json"]),
-        0,
-        "files",
-    );
-    assert_eq!(level, "warning", "{detail}");
     let (level, _, advice) = check_result(
         &doctor(&data, &["--listen", "0.0.0.0:0", "--insecure-no-auth", "-o", "json"]),
         0,
