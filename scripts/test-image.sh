@@ -89,8 +89,8 @@ stop() {
 request() { curl --fail --silent --show-error --noproxy '*' -H 'Authorization: Bearer secret' "$@"; }
 
 test_containers() {
-    local url=http://127.0.0.1:8000/kv-store/v1/kv/greeting/
-    trap 'server | xargs -r kill -KILL; wait' EXIT
+    local url=http://127.0.0.1:8000/kv-store/v1/kv/greeting/ running
+    trap 'if running=$(server); then kill -KILL "$running"; fi; wait' EXIT
     ip link set lo up
 
     # Like Docker, fill the new volume with the image's directory, which gives it its owner.
