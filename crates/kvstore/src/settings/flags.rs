@@ -160,7 +160,7 @@ pub(crate) struct ServerSettings {
     ///
     /// The server allows no more than 16 connections per MiB of `--memory-mb`, even if this setting
     /// is higher. With the default budget, that is 8,192 connections. At the limit, the server closes
-    /// an idle or stalled connection to make room for a new one.
+    /// an idle or stalled connection before it accepts a new one.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
