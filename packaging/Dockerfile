@@ -2,7 +2,7 @@
 # docker run -p 127.0.0.1:8000:8000 -e KVSTORE_TOKEN=change-me -v kvstore-data:/var/lib/kvstore kvstore
 # To serve the Redis protocol too, add: -p 127.0.0.1:6379:6379 -e KVSTORE_REDIS_LISTEN=6379
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG KVSTORE_COMMIT

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests mount file systems and boot systemd.
       options: --privileged --init
     env:
@@ -24,7 +24,7 @@ jobs:
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - run: rustup component add llvm-tools
       - run: make release
       - uses: actions/upload-artifact@v4

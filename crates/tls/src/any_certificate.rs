@@ -39,7 +39,7 @@ struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
 fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoOwned, Error> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed.tbs_certificate.subject_public_key_info)
+    Ok(parsed.tbs_certificate().subject_public_key_info().clone())
 }
 
 impl ServerCertVerifier for AcceptAnyCertificate {

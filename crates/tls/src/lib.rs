@@ -27,6 +27,7 @@ pub use verifier::{TrustSource, client_config, config_without_roots, verifier};
 /// Returns the cryptography provider.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "it only lacks post-quantum key exchange")]
     Arc::new(ring::default_provider())
 }
 

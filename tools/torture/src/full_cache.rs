@@ -15,7 +15,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use kvstore_client::{Client, NewToken};
 use kvstore_testkit::{Deployment, WAIT_TIMEOUT, eventually};
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use redis::{AsyncCommands as _, AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
 
 use crate::{

@@ -13,7 +13,7 @@ use kvstore_client::{Client, WriteOutcome};
 use kvstore_testkit::LaunchConfig;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvstore_storage::Clock as _;
 use kvstore_testkit::until;
 use kvstore_types::{Item, Key, Mutation, Timestamp, WriteBatch, limits::TRANSACTION_ITEMS_MAX};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::index::sample};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::index::sample};
 
 use crate::{
     harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, write},

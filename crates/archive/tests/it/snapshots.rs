@@ -10,7 +10,7 @@ use std::{
 
 use kvstore_archive::ArchiveError;
 use kvstore_testkit::until;
-use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     harness::{ArchiveHarness, DAY, DEADLINE, EntriesByKey, run_check},

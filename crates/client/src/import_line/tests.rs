@@ -56,7 +56,7 @@ fn ttl_accepts_spreadsheet_number_formats() {
     ] {
         let parsed = item(&format!(r#"{{"key":"k","value":"v","ttl":{written}}}"#));
         let expected = format!(r#"{{"key":"k","value":"v","ttl":{seconds}}}"#);
-        assert_eq!(parsed.ok(), Some(expected).filter(|_| seconds > 0), "{written}");
+        assert_eq!(parsed.ok(), (seconds > 0).then_some(expected), "{written}");
     }
 }
 

@@ -88,7 +88,8 @@ pub(super) fn keep_empty_pages() {
 mod tests {
     use super::*;
 
-    /// `.cargo/config.toml` disables large pages. With them, this would round up to a size class.
+    /// With `MI_ENABLE_LARGE_PAGES`, blocks of 64 to 512 KiB would share pages of 4 MiB for each size
+    /// and thread. A few cached values would keep those pages resident, beyond the memory budget.
     #[test]
     fn large_blocks_do_not_share_pages() {
         assert_eq!(

@@ -181,7 +181,7 @@ impl GetBatch {
         let mut batch = Self::default();
 
         // The batch ends before an invalid key, which then starts the next batch and fails it.
-        let mut key_texts = SmallVec::<[_; 2]>::with_capacity(requests.len().min(keys_max));
+        let mut key_texts = SmallVec::<_, 2>::with_capacity(requests.len().min(keys_max));
         for request in requests.iter().take(keys_max) {
             match client.database.key_text(request.argument(KEY_POSITION)) {
                 Ok(key) => key_texts.push(key),
@@ -192,7 +192,7 @@ impl GetBatch {
                 Err(_) => break,
             }
         }
-        let keys: SmallVec<[&str; 2]> = key_texts.iter().map(AsRef::as_ref).collect();
+        let keys: SmallVec<&str, 2> = key_texts.iter().map(AsRef::as_ref).collect();
         batch.requested_keys = keys.len();
 
         let version = client.version;

@@ -35,7 +35,7 @@ pub(super) struct ParsedCommands {
     /// The arguments of all commands, including their names.
     pub(super) argument_ranges: ArgumentRanges,
     /// The end of each command in `argument_ranges`.
-    ends: SmallVec<[usize; 4]>,
+    ends: SmallVec<usize, 4>,
     pub(super) parsed_bytes: usize,
     /// The error in the input that follows these commands.
     pub(super) protocol_error: Option<ProtocolError>,
@@ -97,7 +97,7 @@ impl ParsedCommands {
     pub(super) fn add_requests<'a>(
         &'a self,
         bytes: &'a Bytes,
-        requests: &mut SmallVec<[RespRequest<'a>; 4]>,
+        requests: &mut SmallVec<RespRequest<'a>, 4>,
     ) {
         requests.reserve_exact(self.ends.len());
 

@@ -47,9 +47,9 @@ enum RunOutcome {
 
 /// The work that a run leaves to the executor.
 struct RunWork {
-    operations: SmallVec<[Operation; 1]>,
+    operations: SmallVec<Operation, 1>,
     /// The memory of the commands in `MULTI` blocks.
-    reservations: SmallVec<[Reservation; 1]>,
+    reservations: SmallVec<Reservation, 1>,
     /// The database that is selected after the operations.
     database: DatabaseNumber,
 }
@@ -312,7 +312,7 @@ impl RespConnection<'_> {
         let database = self.client.database;
         let mut work =
             RunWork { operations: SmallVec::new(), reservations: SmallVec::new(), database };
-        let mut replies = SmallVec::<[_; 4]>::with_capacity(run.len);
+        let mut replies = SmallVec::<_, 4>::with_capacity(run.len);
         for (index, request) in requests.iter().enumerate() {
             let exec = if index < run.through_last_exec {
                 ExecArrival::InThisRun

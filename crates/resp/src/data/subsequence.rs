@@ -98,7 +98,7 @@ fn columns_by_byte(strip: &[u8]) -> [u64; 256] {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

@@ -36,14 +36,14 @@ pub(crate) enum Operation {
 /// Consecutive operations of one client. Cloning and splitting them is cheap.
 #[derive(Clone)]
 pub(crate) struct Operations {
-    all: Arc<SmallVec<[Operation; 1]>>,
+    all: Arc<SmallVec<Operation, 1>>,
     range: Range<usize>,
 }
 
 /// The results of several operations, together with their memory reservation.
 #[derive(Default)]
 pub(crate) struct CommandResults {
-    pub(crate) results: SmallVec<[CommandResult; 1]>,
+    pub(crate) results: SmallVec<CommandResult, 1>,
     pub(crate) meter: MemoryMeter,
 }
 
@@ -97,7 +97,7 @@ impl Operations {
         Self::new([Operation::Command(call)])
     }
 
-    pub(crate) fn new(all: impl Into<SmallVec<[Operation; 1]>>) -> Self {
+    pub(crate) fn new(all: impl Into<SmallVec<Operation, 1>>) -> Self {
         let all = Arc::new(all.into());
         Self { range: 0..all.len(), all }
     }

@@ -308,7 +308,7 @@ impl TransactionPlan {
         &self,
         context: &mut CommandContext<'_>,
         end: Instant,
-    ) -> Result<SmallVec<[CommandResult; 1]>, Rollback> {
+    ) -> Result<SmallVec<CommandResult, 1>, Rollback> {
         let mut results = SmallVec::with_capacity(self.operations.len());
         let mut wire_bytes = 0;
 

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use crate::execution::{known_failures::KnownFailures, operation::Operations};
 
 #[derive(Default)]
-pub(super) struct WorkStack(SmallVec<[PendingWork; 1]>);
+pub(super) struct WorkStack(SmallVec<PendingWork, 1>);
 
 pub(super) struct PendingWork {
     pub(super) operations: Operations,

@@ -20,7 +20,7 @@ pub(crate) const STEP_BYTES: usize = 256;
 #[derive(Debug, Clone)]
 pub(crate) struct CommandCall {
     pub(crate) spec: &'static CommandSpec,
-    pub(crate) arguments: SmallVec<[Bytes; 3]>,
+    pub(crate) arguments: SmallVec<Bytes, 3>,
 }
 
 impl CommandCall {

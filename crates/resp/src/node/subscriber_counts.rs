@@ -112,7 +112,7 @@ impl SubscriberCounts {
         let mut changes = self.changes.subscribe();
         let mut is_complete = true;
 
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let included_changes = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
 

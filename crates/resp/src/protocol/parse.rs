@@ -34,7 +34,7 @@ pub(crate) enum ProtocolError {
     Http,
 }
 
-pub(crate) type ArgumentRanges = SmallVec<[Range<usize>; 12]>;
+pub(crate) type ArgumentRanges = SmallVec<Range<usize>, 12>;
 /// `Ok(None)` means that more input is needed.
 type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
@@ -261,7 +261,7 @@ fn is_http(line: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

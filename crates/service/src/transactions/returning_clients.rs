@@ -44,7 +44,7 @@ pub(super) struct ReturningClients {
 impl ReturningClients {
     /// Call this after a new transaction has joined the lock queue.
     pub(super) fn record_arrival(&self) {
-        let before = self.expected.fetch_update(Relaxed, Relaxed, |expected| {
+        let before = self.expected.try_update(Relaxed, Relaxed, |expected| {
             (expected > 0).then(|| expected.saturating_sub(QUARTERS_PER_ARRIVAL))
         });
 

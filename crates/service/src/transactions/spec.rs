@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::Caller;
 
-pub type DeclaredKeys = SmallVec<[(Key, ReadRequirement); 2]>;
+pub type DeclaredKeys = SmallVec<(Key, ReadRequirement), 2>;
 
 /// How much of an entry must be read before a transaction runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

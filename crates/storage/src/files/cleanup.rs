@@ -13,13 +13,13 @@ use std::{
     thread,
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 
 use crate::limits::{CREATION_WAIT_MAX, REMOVAL_ATTEMPTS_MAX};
 
 static PENDING: Mutex<BTreeMap<u64, Box<dyn FnOnce() + Send>>> = Mutex::new(BTreeMap::new());
 /// Each call of [`creating_directories`] holds this lock for reading.
-static CREATING: RwLock<()> = RwLock::new(());
+static CREATING: RecursiveRwLock<()> = RecursiveRwLock::new(());
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
 /// A removal that runs when this value is dropped, unless the files have been published.
@@ -76,7 +76,7 @@ impl Drop for Cleanup {
 /// Runs a step that begins by creating directories, and that may register a [`Cleanup`] for them.
 /// [`Cleanup::run_all_before_exit`] waits for such a step, and later steps block forever.
 pub fn creating_directories<T>(step: impl FnOnce() -> T) -> T {
-    let creating = CREATING.read_recursive();
+    let creating = CREATING.read();
     if !IS_EXITING.load(Ordering::SeqCst) {
         return step();
     }

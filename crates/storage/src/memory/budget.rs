@@ -118,7 +118,7 @@ impl Budget {
     fn try_acquire(&self, bytes: u64, is_small: bool) -> bool {
         let BudgetState { limit, used, parent, .. } = &*self.0;
         let limit = if is_small { limit.saturating_add(limit / 8) } else { *limit };
-        let acquired = used.fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+        let acquired = used.try_update(Ordering::AcqRel, Ordering::Acquire, |used| {
             used.checked_add(bytes).filter(|sum| *sum <= limit)
         });
         if acquired.is_err() {

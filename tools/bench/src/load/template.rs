@@ -19,7 +19,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use rand::{Rng, SeedableRng, distr::Alphanumeric, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, distr::Alphanumeric, rngs::SmallRng};
 
 /// This is prime, so its multiples visit every number below a count that it does not divide.
 const STRIDE: u64 = 2_654_435_761;

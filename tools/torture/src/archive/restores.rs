@@ -5,7 +5,7 @@ use std::{ops::Range, path::Path, process::Output, time::Duration};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use jiff::Timestamp;
 use kvstore_testkit::LaunchConfig;
-use rand::{Rng as _, seq::IndexedRandom as _};
+use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use super::{
     journal::{ArchiveJournal, ExpectedWrites},

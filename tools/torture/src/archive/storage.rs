@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
 use anyhow::Result;
 use kvstore_testkit::{MockResponse, Moto, ProxyAction, StorageProxy, wait_until};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::random;
 use crate::{

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use kvstore_client::{BatchItem, Client, ClientError, PageQuery, WriteOutcome};
 use kvstore_types::Key;
-use rand::{Rng as _, seq::index::sample};
+use rand::{RngExt as _, seq::index::sample};
 use tokio::task::JoinHandle;
 
 use super::journal::{ArchiveJournal, JournaledWrite, PREFIX, ValuesByKey, key_prefix};

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_testkit::eventually;
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 use super::deployment::ClusterDeployment;
 use crate::cluster::files::NodeDataDir;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::fault::ClusterFault;
 

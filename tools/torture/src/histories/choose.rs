@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::linear::{OperationOutcome, RegisterCall, RegisterCondition};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use kvstore_client::Client;
 use kvstore_testkit::{LaunchConfig, Signal};
 use kvstore_types::Key;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::Instant;
 
 use crate::linear;

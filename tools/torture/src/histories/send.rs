@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, DeleteOptions, EncodedItems, PutOptions, WriteOutcome};
 use kvstore_types::{Condition as ClientCondition, Key, MediaType, Revision, Ttl};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::choose::LEASE_SECONDS;
 use super::record::RecordingState;

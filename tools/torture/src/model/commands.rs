@@ -4,7 +4,7 @@
 //! ends in `+` is padded to several kilobytes, and `LIMIT` stands for a rate limiter's script.
 //! [`CommandFamily::choose`] replaces the words that begin with `$`.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom as _;
 
 use super::field_ttls::FAR_DEADLINE_MS;
@@ -164,7 +164,7 @@ const ANY_TYPE: &[&str] =
 
 impl CommandFamily {
     /// Returns a random command. `number` must be unique within the episode.
-    pub(super) fn choose(&self, rng: &mut impl Rng, number: usize) -> String {
+    pub(super) fn choose(&self, rng: &mut impl RngExt, number: usize) -> String {
         let templates = match rng.random_range(0..10) {
             0 if self.is_combined && !self.has_short_field_ttls => ANY_TYPE,
             1..=3 if self.is_combined => self.reads,
@@ -220,6 +220,6 @@ const fn family(
     CommandFamily { name, is_combined: true, has_short_field_ttls: false, writes, reads }
 }
 
-fn pick(rng: &mut impl Rng, choices: &[&'static str]) -> &'static str {
+fn pick(rng: &mut impl RngExt, choices: &[&'static str]) -> &'static str {
     choices.choose(rng).copied().unwrap_or_default()
 }

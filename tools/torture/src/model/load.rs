@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use kvstore_testkit::{Deployment, WAIT_TIMEOUT, eventually, pause};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use tokio::sync::{Semaphore, SemaphorePermit};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kvstore_testkit::{PostgresServer, Proxy, RedisServer, Signal, TrafficDirection, TrafficFlow};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use tokio::task::block_in_place;
 use tokio::time::Instant;

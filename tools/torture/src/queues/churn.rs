@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Context as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use redis::{Pipeline, Value};
 
 use super::connection::{QueueConnection, command, transaction};

@@ -1,7 +1,7 @@
 //! Runs a single node or a cluster with small pages and a fast collector, and injects its faults.
 
 use kvstore_testkit::Deployment;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::cluster::operator;
 use crate::random;

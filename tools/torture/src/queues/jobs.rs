@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::connection::{QueueConnection, command, transaction};
 use super::contents::{self, ElementPair, RedisType};

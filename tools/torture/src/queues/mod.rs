@@ -24,7 +24,7 @@ use anyhow::Context as _;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kvstore_testkit::Deployment;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use self::deployment::QueueFault;
 use self::parts::PartCounter;

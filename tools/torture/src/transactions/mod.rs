@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use kvstore_client::{Client, ClientError, EncodedItems, Entry, PageQuery, WriteOutcome};
 use kvstore_types::Key;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::task::JoinSet;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kvstore_client::{Client, ClientError, WriteOutcome};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::task::JoinSet;
 
 use crate::journal::{Journal, JournalKeyChange, JournalOperation, ObservedOutcome};

@@ -5,7 +5,7 @@
 //! same share of requests for any number of records.
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 
 use super::zipfian::Zipfian;
@@ -62,7 +62,7 @@ impl KeyChooser {
 
     /// Returns a random record number. `count` is the current number of records, including those
     /// inserted during the benchmark. Only `Latest` draws those inserted records.
-    pub(super) fn draw(&self, count: u64, random: &mut impl Rng) -> u64 {
+    pub(super) fn draw(&self, count: u64, random: &mut impl RngExt) -> u64 {
         match &self.sampler {
             RecordSampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
             RecordSampler::Uniform => random.random_range(0..self.records),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, PageQuery, PutOptions};
 use kvstore_types::{Condition, Key};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{distribution::KeyChooser, records::BenchRecords, workload::OperationKind};
 
@@ -35,7 +35,7 @@ pub(super) async fn perform(
     client: &Client,
     records: &BenchRecords,
     chooser: &KeyChooser,
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Result<OperationCounts, OperationFailure> {
     let number = if kind == OperationKind::Insert {
         records.allocate_number()
@@ -63,7 +63,7 @@ async fn scan(
     client: &Client,
     start: Key,
     records: &BenchRecords,
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Result<OperationCounts, OperationFailure> {
     let query = PageQuery {
         start: Some(start),
@@ -80,7 +80,7 @@ async fn read_modify_write(
     client: &Client,
     key: &Key,
     records: &BenchRecords,
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Result<OperationCounts, OperationFailure> {
     let mut retries = RetryCounter::default();
     loop {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use kvstore_client::ClientError;
 use kvstore_types::Key;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::distribution::scramble;
 
@@ -73,7 +73,7 @@ impl BenchRecords {
     }
 
     /// Returns a random string value that compresses poorly.
-    pub(super) fn value(&self, random: &mut impl Rng) -> Bytes {
+    pub(super) fn value(&self, random: &mut impl RngExt) -> Bytes {
         let from = random.random_range(0..=EXTRA_RANDOM_BYTES);
         self.random_bytes.slice(from..from + self.value_bytes)
     }
@@ -86,7 +86,7 @@ impl BenchRecords {
     }
 }
 
-fn random_letter(random: &mut impl Rng) -> u8 {
+fn random_letter(random: &mut impl RngExt) -> u8 {
     let index = random.random_range(0..ALPHABET.len());
     ALPHABET.get(index).copied().unwrap_or_default()
 }

@@ -4,7 +4,7 @@
 //! workload.
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 
 /// The mix of operations in a benchmark.
@@ -45,7 +45,7 @@ impl Workload {
     }
 
     /// Chooses a random operation type, with the percentages of the mix as probabilities.
-    pub(super) fn draw(self, random: &mut impl Rng) -> OperationKind {
+    pub(super) fn draw(self, random: &mut impl RngExt) -> OperationKind {
         let mut remaining = random.random_range(0..100);
         for (kind, percent) in self.mix() {
             if remaining < *percent {

@@ -4,7 +4,7 @@
 //! Billion-Record Synthetic Databases" (SIGMOD 1994). The names `THETA`, `zeta`, `eta` and `alpha`
 //! are the paper's.
 
-use rand::Rng;
+use rand::RngExt;
 
 /// The zipfian skew used by YCSB. A larger value concentrates the load on fewer records.
 pub(super) const THETA: f64 = 0.99;
@@ -29,7 +29,7 @@ impl Zipfian {
     }
 
     /// Returns a rank from `0..items`. Rank 0 is the most likely one.
-    pub(super) fn draw(&self, random: &mut impl Rng) -> u64 {
+    pub(super) fn draw(&self, random: &mut impl RngExt) -> u64 {
         let uniform: f64 = random.random();
 
         // The first two ranks are drawn exactly. Their cumulative weights are 1 and `zeta_of_two`.

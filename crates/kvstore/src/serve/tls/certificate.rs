@@ -26,7 +26,7 @@ pub(super) struct ValidityPeriod {
 impl X509Certificate {
     pub(super) fn parse(der: &CertificateDer<'static>) -> Result<Self, String> {
         let certificate = Certificate::from_der(der).map_err(|error| error.to_string())?;
-        Ok(Self { der: der.clone(), fields: certificate.tbs_certificate })
+        Ok(Self { der: der.clone(), fields: certificate.tbs_certificate().clone() })
     }
 
     /// Applies the checks that a client makes even if it trusts this very certificate.
@@ -49,7 +49,7 @@ impl X509Certificate {
 
     /// A certificate without the extended key usage extension allows every purpose.
     fn is_for_servers(&self) -> bool {
-        match self.fields.get::<ExtendedKeyUsage>() {
+        match self.fields.get_extension::<ExtendedKeyUsage>() {
             Ok(Some((_critical, ExtendedKeyUsage(purposes)))) => {
                 purposes.contains(&ID_KP_SERVER_AUTH)
             }
@@ -69,12 +69,12 @@ impl X509Certificate {
 
     /// Returns `None` if the certificate does not restrict the use of its key.
     fn key_usage(&self) -> Option<KeyUsage> {
-        let (_critical, usage) = self.fields.get::<KeyUsage>().ok()??;
+        let (_critical, usage) = self.fields.get_extension::<KeyUsage>().ok()??;
         Some(usage)
     }
 
     pub(super) fn period(&self) -> ValidityPeriod {
-        let validity = self.fields.validity;
+        let validity = self.fields.validity();
         ValidityPeriod {
             not_before: validity.not_before.to_unix_duration().as_secs(),
             not_after: validity.not_after.to_unix_duration().as_secs(),
@@ -88,7 +88,7 @@ impl X509Certificate {
 
     /// Returns whether `other` names this certificate as its issuer. No signature is checked.
     pub(super) fn is_issuer_of(&self, other: &Self) -> bool {
-        self.fields.subject == other.fields.issuer
+        self.fields.subject() == other.fields.issuer()
     }
 
     pub(super) fn is_self_signed(&self) -> bool {
@@ -96,24 +96,24 @@ impl X509Certificate {
     }
 
     pub(super) fn has_same_issuer_as(&self, other: &Self) -> bool {
-        self.fields.issuer == other.fields.issuer
+        self.fields.issuer() == other.fields.issuer()
     }
 
     pub(super) fn issuer_name(&self) -> String {
-        self.fields.issuer.to_string()
+        self.fields.issuer().to_string()
     }
 
     pub(super) fn is_ca(&self) -> bool {
-        match self.fields.get::<BasicConstraints>() {
+        match self.fields.get_extension::<BasicConstraints>() {
             Ok(Some((_critical, constraints))) => constraints.ca,
             // A version 1 root certificate has no extension that could mark it as a CA.
-            Ok(None) | Err(_) => self.fields.version == Version::V1,
+            Ok(None) | Err(_) => self.fields.version() == Version::V1,
         }
     }
 
     /// Returns the host names and IP addresses that the certificate is valid for.
     pub(super) fn names(&self) -> Vec<String> {
-        let Ok(Some((_critical, SubjectAltName(names)))) = self.fields.get() else {
+        let Ok(Some((_critical, SubjectAltName(names)))) = self.fields.get_extension() else {
             return Vec::new();
         };
         let names = names.iter().filter_map(|name| match name {

@@ -1,6 +1,6 @@
 //! Tests the levels of free space as a property, with random commands on a small volume.
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use crate::{
     redis_protocol::access::{ROOT_TOKEN, authenticate, run_token_command},

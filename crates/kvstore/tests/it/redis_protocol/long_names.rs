@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use kvstore_testkit::RedisServer;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use crate::support::{
     backend::TestDatabase,

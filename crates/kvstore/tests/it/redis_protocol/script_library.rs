@@ -2,7 +2,7 @@
 //! Redis. The other tests cover details that depend on the version or on the number format.
 
 use kvstore_testkit::RedisServer;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::support::resp_client::{RespClient, assert_starts_with, start};
 

@@ -19,7 +19,7 @@ pub(super) fn read(path: &Path) -> String {
 }
 
 fn manifest(path: &Path) -> Value {
-    Figment::from(Toml::file_exact(path))
+    Figment::from(Toml::file(path).search(false))
         .extract()
         .map_err(|error| format!("{}: {error}", path.display()))
         .expect("a manifest")

@@ -101,7 +101,7 @@ fn move_to_thread_if_needed(
     context: &mut CommandContext<'_>,
     hints: &RunHints,
 ) -> Result<(), CommandError> {
-    let countdown = hints.runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1));
+    let countdown = hints.runs_on_thread.try_update(Relaxed, Relaxed, |runs| runs.checked_sub(1));
     if countdown.is_ok() {
         context.view.require_thread()?;
     }

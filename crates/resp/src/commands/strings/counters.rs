@@ -60,7 +60,7 @@ pub(crate) fn increment(
 
     // `Bytes::from_owner` allocates once, while `Bytes` from a `Vec` can allocate again when
     // cloned.
-    let sum_text = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
+    let sum_text = SmallVec::<u8, 20>::from(itoa::Buffer::new().format(sum).as_bytes());
     let bytes = Bytes::from_owner(sum_text);
     context.view.put(&key, TransactionValue { bytes, ..current })?;
     Ok(Reply::Integer(sum))

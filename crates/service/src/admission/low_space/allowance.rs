@@ -10,7 +10,7 @@ pub(super) struct UsedAllowance(AtomicI64);
 impl UsedAllowance {
     /// Returns `false` without adding anything if `cost` is positive and `allowance` is used up.
     pub(super) fn try_charge(&self, cost: i64, allowance: i64) -> bool {
-        let update = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let update = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let is_allowed = cost <= 0 || used < allowance;
             is_allowed.then(|| (used + cost).max(0))
         });

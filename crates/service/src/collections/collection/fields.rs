@@ -193,7 +193,7 @@ impl Collection {
         let mut json = Vec::with_capacity(size);
         self.visit_all(view, |element| {
             // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
-            for (text, separator) in element.fields().zip([b',', b':']) {
+            for (text, separator) in element.fields().zip(*b",:") {
                 json.push(if json.is_empty() { b'{' } else { separator });
                 write_json_string(&text, &mut json);
             }

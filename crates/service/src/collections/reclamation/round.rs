@@ -76,7 +76,8 @@ impl Service {
 /// Returns the times of the reminders that are due, in milliseconds.
 fn due_times(since: Option<ConfirmedTime>, now: ConfirmedTime) -> Vec<RangeInclusive<u64>> {
     let start_ms = search_start_ms(since.map(ConfirmedTime::all_passed_until));
-    let mut times = vec![start_ms..=millis(now.all_passed_until())];
+    let confirmed = start_ms..=millis(now.all_passed_until());
+    let mut times = vec![confirmed];
 
     if let Some(skipped) = now.skipped() {
         let previous_end = since.map(ConfirmedTime::none_passed_after);

@@ -106,7 +106,7 @@ fn nearest_children(
     page_rank: u64,
     range: &Range<u64>,
     direction: Direction,
-) -> Option<SmallVec<[RankedChild; 2]>> {
+) -> Option<SmallVec<RankedChild, 2>> {
     // The range can start in an earlier page.
     let first = page.find_rank(range.start.saturating_sub(page_rank))?;
 

@@ -12,7 +12,7 @@ use super::{CountedTree, PageStore};
 use crate::collections::page::{InnerCell, TreePage};
 
 /// The cells that refer to saved pages. One page is saved as at most two.
-pub(super) type ParentCells = SmallVec<[InnerCell; 2]>;
+pub(super) type ParentCells = SmallVec<InnerCell, 2>;
 
 /// The position at which a page that has become too large is split.
 #[derive(Clone, Copy)]

@@ -18,7 +18,7 @@ use crate::{
 
 /// The distinct keys of a read.
 struct KeysToLoad {
-    all: SmallVec<[Key; 1]>,
+    all: SmallVec<Key, 1>,
     /// The number of leading keys whose values are needed. The others need only their headers.
     value_count: usize,
 }

@@ -24,7 +24,7 @@ pub(super) struct CurrentTransaction {
 /// What one transaction has done on a view. `keys` excludes messages and parts.
 #[derive(Default)]
 pub(in crate::transactions) struct KeyUsage {
-    pub(in crate::transactions) keys: SmallVec<[Key; 2]>,
+    pub(in crate::transactions) keys: SmallVec<Key, 2>,
     /// Whether the transaction read any key. A transaction that only overwrites keys cannot
     /// conflict.
     pub(in crate::transactions) has_read: bool,

@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
 };
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use crate::support::{
     collections::{KINDS, items, scan, succeed},

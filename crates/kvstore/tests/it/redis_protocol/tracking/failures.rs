@@ -3,7 +3,7 @@
 use std::{collections::HashMap, io, sync::Mutex, thread};
 
 use kvstore_testkit::{PostgresServer, Proxy, TrafficFlow};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::caching_client::{CachingClient, EVERYTHING};
 use crate::support::{

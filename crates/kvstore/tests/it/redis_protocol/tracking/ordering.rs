@@ -1,6 +1,6 @@
 //! Invalidations arrive in the right order relative to replies.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::caching_client::CachingClient;
 use crate::support::{

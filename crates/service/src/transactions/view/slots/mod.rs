@@ -18,7 +18,7 @@ use super::value::TransactionValue;
 use crate::collections::{is_paged_head, is_part};
 
 pub(super) struct Slots {
-    slots: SmallVec<[KeySlot; 1]>,
+    slots: SmallVec<KeySlot, 1>,
     /// The index of each slot but the first, so that a view of one key allocates no map.
     indexes: HashMap<Key, usize>,
     undo_log: UndoLog,
