@@ -71,7 +71,7 @@ impl PutBatch {
     /// Returns `None` if the name is not a valid key.
     #[inline]
     fn add(&mut self, database: DatabaseNumber, name: &[u8], mutation: Mutation) -> Option<()> {
-        if let Some(long_name) = database.name_for_write(name) {
+        if let Some(long_name) = database.long_name(name) {
             self.long_names.push(long_name);
         }
         let key = database.key(name).ok()?;

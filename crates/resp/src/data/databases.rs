@@ -1,6 +1,6 @@
 //! The Redis databases, whose keys are stored as [`redis_names`] describes.
 
-use std::{borrow::Cow, sync::Once};
+use std::borrow::Cow;
 
 use kvstore_service::LongName;
 use kvstore_types::{Key, limits::REDIS_NAME_BYTES_MAX, redis_names};
@@ -14,25 +14,6 @@ use crate::{
 /// A name of up to this size fits into a key in every database, because escaping turns each byte
 /// into at most one character.
 const SHORT_NAME_BYTES_MAX: usize = redis_names::KEPT_CHARS;
-
-/// Completed once `warn_if_in_other_database` has logged its warning.
-static WARNED: Once = Once::new();
-
-/// Warns once about a name such as `db1:x` in database 0, which is stored as the key `x` of
-/// database 1.
-#[cold]
-pub(crate) fn warn_if_in_other_database(name: &[u8]) {
-    let beginning = String::from_utf8_lossy(name.get(.."db15:".len()).unwrap_or(name));
-    if let (database @ 1.., _) = redis_names::split_database(&beginning) {
-        WARNED.call_once(|| {
-            tracing::warn!(
-                "a Redis client in database 0 wrote a name that starts with db{database}:, which \
-                 is a key of database {database} and is listed only there; if that is not \
-                 intended, use another prefix or database (this is logged only once)"
-            );
-        });
-    }
-}
 
 /// A Redis database number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,8 +40,18 @@ impl DatabaseNumber {
         redis_names::database_prefix(self.0).unwrap_or_default()
     }
 
+    /// Fails for a name such as `db1:x` in database 0, whose key is that of `x` in database 1.
+    #[inline]
+    pub(crate) fn check_name(self, name: &[u8]) -> Result<(), CommandError> {
+        if self.0 == 0 && matches!(name, [b'd', b'b', b'1'..=b'9', ..]) {
+            return check_prefix(name);
+        }
+        Ok(())
+    }
+
     /// Converts a Redis key name to the string form of the stored key.
     pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
+        self.check_name(name)?;
         redis_names::stored_key(self.0, name).ok_or_else(|| {
             let bytes = name.len();
             let text = format!(
@@ -77,26 +68,10 @@ impl DatabaseNumber {
             && name.is_ascii()
             && let Ok(key) = Key::from_bytes(name)
         {
-            return Ok(key);
+            return self.check_name(name).map(|()| key);
         }
 
         Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
-    }
-
-    /// Must be called for each name that is written outside a transaction. Returns the name if it must be stored
-    /// with its key, and warns if the key belongs to another database.
-    #[inline]
-    pub(crate) fn name_for_write(self, name: &[u8]) -> Option<LongName> {
-        if self.needs_prefix_check(name) {
-            warn_if_in_other_database(name);
-        }
-        self.long_name(name)
-    }
-
-    /// Returns whether a written name must be passed to [`warn_if_in_other_database`].
-    #[inline]
-    pub(crate) fn needs_prefix_check(self, name: &[u8]) -> bool {
-        self.0 == 0 && matches!(name, [b'd', b'b', b'1'..=b'9', ..]) && !WARNED.is_completed()
     }
 
     /// Returns a name if it must be stored with its key.
@@ -118,4 +93,18 @@ impl DatabaseNumber {
     pub(crate) fn containing(key_text: &str) -> Self {
         Self(redis_names::split_database(key_text).0)
     }
+}
+
+#[cold]
+fn check_prefix(name: &[u8]) -> Result<(), CommandError> {
+    let mut others = DatabaseNumber::all().skip(1);
+    let Some(owner) = others.find(|other| name.starts_with(other.prefix().as_bytes())) else {
+        return Ok(());
+    };
+
+    let number = owner.number();
+    Err(CommandError::from(format!(
+        "ERR in database 0, a key cannot start with db{number}:, because that prefix holds \
+         database {number}; use another name, or SELECT {number} and omit the prefix"
+    )))
 }

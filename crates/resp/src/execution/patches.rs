@@ -36,7 +36,7 @@ pub(super) async fn apply_patch(
     let is_increment = patch.edit != Edit::Keep;
     let key = database.key(name)?;
 
-    let outcome = session.patch_key(key, database.name_for_write(name), patch).await?;
+    let outcome = session.patch_key(key, database.long_name(name), patch).await?;
     if is_increment {
         increment_reply(outcome)
     } else {

@@ -86,9 +86,6 @@ impl CommandContext<'_> {
         database: DatabaseNumber,
         name: &[u8],
     ) -> Result<(), CommandError> {
-        if database.needs_prefix_check(name) {
-            self.cause(SideEffect::CheckDatabaseOf(Bytes::copy_from_slice(name)))?;
-        }
         if let Some(name) = database.long_name(name) {
             self.view.keep_name(name)?;
         }

@@ -5,7 +5,6 @@
 use bytes::Bytes;
 
 use crate::{
-    data::databases::warn_if_in_other_database,
     limits::POSTPONED_EFFECTS_BYTES_MAX,
     node::{
         state::RespNode,
@@ -19,8 +18,6 @@ pub(crate) enum SideEffect {
     LogUnsupportedCommand(Bytes),
     /// The name of a command, and an option that it lacks.
     LogUnsupportedOption(&'static str, Bytes),
-    /// A written name in database 0 that may belong to another database.
-    CheckDatabaseOf(Bytes),
 }
 
 impl SideEffect {
@@ -32,7 +29,6 @@ impl SideEffect {
             Self::LogUnsupportedOption(command, option) => {
                 node.unsupported.log_option(command, &option);
             }
-            Self::CheckDatabaseOf(name) => warn_if_in_other_database(&name),
         }
     }
 
@@ -40,9 +36,9 @@ impl SideEffect {
         let content_bytes = match self {
             Self::TrackRead(_, read) => read.key.as_bytes().len() + read.name.len(),
             Self::LogScriptMessage(text) => text.len(),
-            Self::LogUnsupportedCommand(bytes)
-            | Self::LogUnsupportedOption(_, bytes)
-            | Self::CheckDatabaseOf(bytes) => bytes.len(),
+            Self::LogUnsupportedCommand(bytes) | Self::LogUnsupportedOption(_, bytes) => {
+                bytes.len()
+            }
         };
         size_of::<Self>() + content_bytes
     }

@@ -139,8 +139,7 @@ impl DeletionAudit {
     fn log(&self, keys: &[&str], revision: Option<Revision>) {
         let prefix = self.shared_prefix(keys);
 
-        // A client in database 0 can reach another database with a name such as `db1:x`. The line
-        // names the database only if all keys belong to it.
+        // The line names the database only if all keys belong to it.
         let database =
             self.database.filter(|number| keys.iter().all(|key| split_database(key).0 == *number));
 

@@ -27,8 +27,6 @@ fn each_problem_is_logged_once_with_its_setting() {
         (other, "SELECT 16".into(), "DB index"),
         (other, format!("GET {}", text(2 << 20)), "keys can have at most"),
         (other, format!("KEYS {}", text(1 << 20)), "pattern must not exceed"),
-        (other, "SET db1:cart 1".into(), "starts with db1:"),
-        (other, "RPUSH db15:jobs 1".into(), "starts with db15:"),
         (other, "SUBSCRIBE __keyevent@0__:hset".into(), "never sent"),
         (other, "PSUBSCRIBE __keyevent@*:z*".into(), "never sent"),
     ];

@@ -23,7 +23,8 @@ fn field(info: &str, name: &str) -> u64 {
 fn a_plain_info_counts_commands_and_estimates_keys() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    wire.query("SET a 1; SET b 2 EX 9000; SET db3:c 3; GET a; HGET a f; PUBLISH news x");
+    wire.query("SET a 1; SET b 2 EX 9000; GET a; HGET a f; PUBLISH news x");
+    wire.query("SELECT 3; SET c 3; SELECT 0");
     let info = wire.query("INFO");
     let names = [
         "total_commands_processed",
@@ -31,7 +32,7 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
         "total_error_replies",
         "blocked_clients",
     ];
-    assert_eq!(names.map(|name| field(&info, name)), [6, 1, 1, 0]);
+    assert_eq!(names.map(|name| field(&info, name)), [8, 1, 1, 0]);
     // Without this field, Redisson assumes Windows and cannot decode its own events.
     assert!(info.contains("\r\nos:Linux\r\n"), "{info}");
     let keyspace = "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0,subexpiry=0\r\n\

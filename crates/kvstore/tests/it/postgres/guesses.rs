@@ -160,8 +160,7 @@ fn wrong_guess_publishes_logs_and_tracks_nothing() {
         redis.call('PUBLISH', 'channel', outcome) \
         redis.call('GET', outcome) \
         redis.pcall(outcome .. 'command') \
-        redis.pcall('SET', 'key', 1, outcome == 'right' and 'IFEQ' or 'IFNE', 1) \
-        if outcome == 'wrong' then redis.call('SET', 'db1:key', 1) end";
+        redis.pcall('SET', 'key', 1, outcome == 'right' and 'IFEQ' or 'IFNE', 1)";
     let arguments = [&LISTEN[..], &["--log", "debug"]].concat();
     let (node, _storage) = Backend::Postgres.start(&arguments);
     let [mut wire, mut subscriber, mut writer] = [(); 3].map(|()| RespClient::connect(&node));
@@ -191,7 +190,6 @@ fn wrong_guess_publishes_logs_and_tracks_nothing() {
         ("SET IFNE", 0),
         ("a wrong guess", 0),
         ("WRONG", 0),
-        ("starts with db1:", 0),
     ] {
         assert_eq!(log.matches(text).count(), count, "{text}: {log}");
     }

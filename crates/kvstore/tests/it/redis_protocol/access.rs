@@ -7,6 +7,7 @@ use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
 use crate::support::{
+    collections::succeed,
     resp_client::{LISTEN, RespClient, assert_starts_with, port, split_command},
     running::{ServerProcess, expect_exit, kvstore, run, text},
 };
@@ -87,7 +88,7 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
         authenticate(&server, &secret),
         authenticate(&server, &secret),
     );
-    assert_eq!(admin.query("MSET other 1 web:a 1 db1:w 1 db1:x 1"), "+OK");
+    succeed(&mut admin, "SELECT 1; MSET w 1 x 1; SELECT 0; MSET other 1 web:a 1");
     for command in [
         "GET other",
         "MGET web:a other",
@@ -136,9 +137,12 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
         web.query("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"),
         "[web:a]; [0 [web:a]]; :1; web:a; +OK"
     );
-    assert_eq!(admin.query("MGET other web:a db1:w"), "[1 nil 1]");
+    assert_eq!(admin.query("MGET other web:a; SELECT 1; GET w"), "[1 nil]; +OK; 1");
     assert_eq!(web.query("FLUSHALL"), "+OK");
-    assert_eq!(admin.query("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
+    assert_eq!(
+        admin.query("MGET w x; SELECT 0; MGET other web:a web:b"),
+        "[nil 1]; +OK; [1 nil nil]"
+    );
     assert_eq!(
         web.query("CLIENT LIST").lines().count(),
         2,

@@ -12,15 +12,15 @@ fn protected_database_0_survives_every_kind_of_flush() {
     let (server, _dir) = start(&["--redis-protect-db0"]);
     expect_exit(&server.client(&["put", "order:17", "paid"], b""), 0);
     let mut wire = RespClient::connect(&server);
-    assert_eq!(wire.query("SET db1:cached 1"), "+OK");
+    assert_eq!(wire.query("SELECT 1; SET cached 1; SELECT 0"), "+OK; +OK; +OK");
     for commands in [
         "FLUSHDB",
         "flushdb ASYNC",
         "FLUSHALL",
         "SELECT 1; FLUSHALL SYNC",
-        "MULTI; DEL db1:cached; FLUSHDB; EXEC",
+        "MULTI; DEL order:17; FLUSHDB; EXEC",
         "SELECT 1; MULTI; FLUSHDB; SELECT 0; FLUSHDB; EXEC",
-        "EVAL redis.call('DEL','db1:cached')redis.pcall('FLUSHALL') 0",
+        "EVAL redis.call('DEL','order:17')redis.pcall('FLUSHALL') 0",
         "SELECT 1; EVAL redis.call('SELECT',0)redis.call(ARGV[1]) 0 FLUSHDB",
     ] {
         let replies = wire.query(commands);
@@ -28,11 +28,12 @@ fn protected_database_0_survives_every_kind_of_flush() {
             replies.contains("-ERR FLUSHALL, and") && replies.contains("--redis-protect-db0"),
             "{commands}: {replies}"
         );
-        assert_eq!(wire.query("SELECT 0; MGET order:17 db1:cached"), "+OK; [paid 1]", "{commands}");
+        let values = wire.query("SELECT 1; GET cached; SELECT 0; GET order:17");
+        assert_eq!(values, "+OK; 1; +OK; paid", "{commands}");
     }
     assert_eq!(
-        wire.query("SELECT 1; FLUSHDB; SELECT 0; MGET order:17 db1:cached"),
-        "+OK; +OK; +OK; [paid nil]"
+        wire.query("SELECT 1; FLUSHDB; GET cached; SELECT 0; GET order:17"),
+        "+OK; +OK; nil; +OK; paid"
     );
 }
 
@@ -52,8 +53,8 @@ fn a_key_that_equals_a_database_prefix_does_not_survive_a_flush() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     for flush in ["FLUSHALL", "MULTI; FLUSHALL; EXEC", "SELECT 1; FLUSHDB; SELECT 0"] {
-        assert_eq!(wire.query("SET db1: x"), "+OK");
+        expect_exit(&server.client(&["put", "db1:", "x"], b""), 0);
         wire.query(flush);
-        assert_eq!(wire.query("GET db1:"), "nil", "{flush}");
+        assert!(server.http_get("/kv-store/v1/kv/db1:/").starts_with("HTTP/1.1 404"), "{flush}");
     }
 }

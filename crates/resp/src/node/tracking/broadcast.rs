@@ -22,8 +22,6 @@ use crate::data::databases::DatabaseNumber;
 struct NamedChange<'a> {
     change: &'a KeyChange,
     name: Option<Bytes>,
-    /// A name such as `db1:x`, if the key belongs to another database.
-    name_in_database_0: Option<Bytes>,
 }
 
 /// The positions of the changes in a page of the feed, by the prefixes that match them.
@@ -44,8 +42,7 @@ impl Tracker {
         let mut matches = PageMatches::default();
         for change in changes.iter().filter(|change| !change.key.is_of_access_document()) {
             let name = self.name_of(&change.key).await;
-            let name_in_database_0 = name_in_database_0(&change.key);
-            let named = NamedChange { change, name, name_in_database_0 };
+            let named = NamedChange { change, name };
 
             matches.add(self.table.lock().broadcasts(), named_changes.len(), &named);
             named_changes.push(named);
@@ -101,10 +98,8 @@ impl PageMatches {
     fn add(&mut self, index: &BroadcastIndex, position: usize, change: &NamedChange<'_>) {
         let Some(name) = &change.name else { return self.unnamed.push(position) };
 
-        for name in std::iter::once(name).chain(&change.name_in_database_0) {
-            for prefix in index.prefixes_of(name) {
-                self.by_prefix.entry(prefix.clone()).or_default().push(position);
-            }
+        for prefix in index.prefixes_of(name) {
+            self.by_prefix.entry(prefix.clone()).or_default().push(position);
         }
     }
 
@@ -112,18 +107,9 @@ impl PageMatches {
     fn positions_for(&self, prefixes: &[&Bytes]) -> Vec<usize> {
         let matching = prefixes.iter().filter_map(|prefix| self.by_prefix.get(*prefix)).flatten();
         let mut positions: Vec<usize> = matching.chain(&self.unnamed).copied().collect();
-
-        // Both names of a key can match.
         positions.sort_unstable();
-        positions.dedup();
         positions
     }
-}
-
-fn name_in_database_0(key: &Key) -> Option<Bytes> {
-    let database_0 = DatabaseNumber::default();
-    let is_elsewhere = DatabaseNumber::containing(key.as_str()) != database_0;
-    is_elsewhere.then(|| database_0.name(key).into())
 }
 
 /// Queues the keys of one write that a client may read and has asked for.
@@ -132,7 +118,7 @@ fn report_write(client: &mut TrackingClient, changes: &[&NamedChange<'_>]) {
     let write: Option<Revision> = changes.first().and_then(|first| first.change.skippable_write);
 
     let mut keys_by_prefix: BTreeMap<Bytes, Vec<NamedKey>> = BTreeMap::new();
-    for NamedChange { change, name, name_in_database_0 } in changes {
+    for NamedChange { change, name } in changes {
         if !client.caller.may_read(&change.key) {
             continue;
         }
@@ -140,15 +126,6 @@ fn report_write(client: &mut TrackingClient, changes: &[&NamedChange<'_>]) {
 
         if let Some(prefix) = prefixes.matching(name) {
             let key = NamedKey { key: change.key.clone(), name: name.clone() };
-            keys_by_prefix.entry(prefix.clone()).or_default().push(key);
-        }
-
-        // A client without a prefix gets each key only once, under its own name.
-        if let Some(alias) = name_in_database_0
-            && let Some(prefix) = prefixes.matching(alias)
-            && !prefix.is_empty()
-        {
-            let key = NamedKey { key: change.key.clone(), name: alias.clone() };
             keys_by_prefix.entry(prefix.clone()).or_default().push(key);
         }
     }

@@ -19,7 +19,6 @@ use super::{
     tracking_client::TrackingClient,
 };
 use crate::{
-    data::databases::DatabaseNumber,
     limits::{CLOCK_REWIND_SECONDS_MIN, TRACKED_KEYS_MAX, TRACKED_KEYS_PER_STEP},
     node::{client_activity::ClientActivity, memory_shares::MemoryShares},
 };
@@ -330,11 +329,8 @@ impl TrackingTable {
     }
 }
 
-/// Returns whether a name is the one that a key has in its own database. The key of `x` in database 1
-/// can also be read as `db1:x` in database 0, and a long name in its shortened form.
+/// Returns whether a name is the one that a key has in its own database. A long name can also be
+/// read in its shortened form.
 fn is_own_name(key: &Key, name: &[u8]) -> bool {
-    if redis_names::is_shortened(key.as_str()) {
-        return redis_names::is_original_name(key.as_str(), name);
-    }
-    DatabaseNumber::containing(key.as_str()).name(key) == name
+    !redis_names::is_shortened(key.as_str()) || redis_names::is_original_name(key.as_str(), name)
 }

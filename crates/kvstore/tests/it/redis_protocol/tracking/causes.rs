@@ -141,7 +141,7 @@ fn reads_of_scripts_and_blocks_are_tracked(backend: Backend) {
     client.query("GET discarded; DISCARD");
 
     writer.query("MSET undeclared 1 written 1 unread 1 queued 1 counted 1 discarded 1");
-    writer.query("SET db2:elsewhere 1");
+    writer.query("SELECT 2; SET elsewhere 1; SELECT 0");
     assert_eq!(client.take_invalidated(&mut writer), ["elsewhere", "queued", "undeclared"]);
 }
 

@@ -179,22 +179,16 @@ fn key_is_invalidated_under_each_name_that_a_client_uses() {
     let shortened = kvstore_types::redis_names::stored_key(0, long_name.as_bytes());
     let shortened = shortened.expect("a valid name");
 
-    for (options, name, write) in [
-        ("", "db1:u", "SELECT 1; INCR u; SELECT 0"),
-        ("BCAST", "db1:u", "INCR db1:u"),
-        ("BCAST PREFIX db1: PREFIX a:", "db1:u", "SELECT 1; INCR u; SELECT 0"),
-        ("", &shortened, &format!("INCR {long_name}")),
-        ("BCAST", &shortened, &format!("INCR {long_name}")),
-    ] {
+    for options in ["", "BCAST"] {
         let mut client = CachingClient::connect(&server, options);
-        client.query(&format!("GET {name}"));
-        writer.query(write);
-        assert!(client.take_invalidated(&mut writer).contains(&name.into()), "{options}: {name}");
+        client.query(&format!("GET {shortened}"));
+        writer.query(&format!("INCR {long_name}"));
+        assert!(client.take_invalidated(&mut writer).contains(&shortened.to_string()), "{options}");
     }
 
     let mut listener = CachingClient::connect(&server, "BCAST PREFIX db1: PREFIX a:");
-    writer.query("INCR db1:u; INCR db2:u");
-    assert_eq!(listener.take_invalidated(&mut writer), ["db1:u"]);
+    writer.query("SELECT 1; INCR u; SELECT 2; INCR db1:v; SELECT 0");
+    assert_eq!(listener.take_invalidated(&mut writer), ["db1:v"]);
 }
 
 #[test]
