@@ -36,9 +36,9 @@ impl BufferedResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Returns the revision from the `ETag`, with or without the `-raw` suffix.
+    /// Returns the revision from `KV-Revision`, which only a raw value has, or from the `ETag`.
     pub(crate) fn revision(&self) -> Option<Revision> {
-        let tag = self.header("etag")?.trim_matches('"');
+        let tag = self.header("kv-revision").or_else(|| self.header("etag"))?.trim_matches('"');
         tag.strip_suffix("-raw").unwrap_or(tag).parse().ok().map(Revision)
     }
 

@@ -84,6 +84,8 @@ pub(crate) const LOGGED_READ_BYTES_MAX: usize = 256 << 10;
 /// exceed this size. The rest of a receipt is left for the replies to writes.
 pub(crate) const CONTENDED_READ_BYTES_MAX: usize = kvstore_types::Receipt::BYTES_MAX / 4 * 3;
 
+/// The number of keys that `RANDOMKEY` reads in each step.
+pub(crate) const RANDOM_KEY_SAMPLE_KEYS: usize = 256;
 /// The number of keys that one `SCAN` examines, unless `COUNT` asks for more.
 pub(crate) const SCAN_KEYS_MIN: usize = 1_000;
 /// The maximum number of pages that one `SCAN` reads from the store.

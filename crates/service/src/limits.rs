@@ -114,6 +114,8 @@ pub(crate) const COLLECTION_PAGE_BYTES_DEFAULT: usize = 1_800;
 pub(crate) const PAYLOAD_IN_PAGE_BYTES_DEFAULT: usize = 400;
 /// A collection with several elements becomes paged if its inline head would exceed this size.
 pub(crate) const INLINE_HEAD_BYTES_DEFAULT: usize = 4 << 10;
+/// The head of a hash with field TTLs is larger than this.
+pub(crate) const EXPIRING_HEAD_BYTES_MIN: usize = 64;
 /// The maximum size of any inline head.
 pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of elements in an inline head, which every command parses.

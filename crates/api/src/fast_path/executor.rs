@@ -91,7 +91,7 @@ impl<'a> Executor<'a> {
 
         // The outer result reports a panic, and the inner result is the result of the read.
         match result {
-            Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
+            Ok(Ok(ReadValueResult { entry: Some(entry), omits_fields: false, .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
             {
                 responses.push_entry(&entry, EntryAction::Read);

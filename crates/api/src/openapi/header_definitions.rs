@@ -29,7 +29,8 @@ const HEADERS: [ResponseHeader; 19] = [
     },
     ResponseHeader {
         name: "Cache-Control",
-        description: "`no-store` for errors and for entries that expire, otherwise `no-cache`.",
+        description: "`no-store` for errors, for entries that expire and for hashes whose expired \
+            fields are left out, otherwise `no-cache`.",
         example: "no-cache",
     },
     ResponseHeader {
@@ -49,7 +50,8 @@ const HEADERS: [ResponseHeader; 19] = [
     },
     ResponseHeader {
         name: "ETag",
-        description: "The entry's revision in quotes. For a static file, a hash of its content.",
+        description: "The entry's revision in quotes. For a static file, a hash of its content. A \
+            read that leaves out expired fields of a hash has no ETag.",
         example: "\"42\"",
     },
     ResponseHeader {

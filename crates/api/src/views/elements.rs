@@ -27,7 +27,8 @@ const READ_PARAMETERS: &[&str] = &["limit", "cursor", "reverse", "field_ttls"];
 /// Read the elements of a collection
 ///
 /// Returns one page of a list, set, sorted set, stream, large hash or hash with field TTLs. A page
-/// also ends after about 1 MiB, so continue with `next_cursor` until it is null.
+/// also ends after about 1 MiB and omits expired fields, so it can be short or empty. Continue
+/// with `next_cursor` until it is null.
 ///
 /// If `revision` differs between two pages of a list or sorted set, elements may have been skipped
 /// or repeated. For the other types, the pages contain every element that exists from the first

@@ -76,7 +76,7 @@ pub(crate) async fn read_many(
 }
 
 fn results_response(result: ReadManyResult) -> Response {
-    let ReadManyResult { entries, applied, reservation } = result;
+    let ReadManyResult { entries, applied, omits_fields, reservation } = result;
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());
     let elements = entries
         .into_iter()
@@ -87,7 +87,7 @@ fn results_response(result: ReadManyResult) -> Response {
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::set_applied_revision(response.headers_mut(), applied);
     // HTTP caches do not know the TTL, so they could serve an entry after it has expired.
-    if expires {
+    if expires || omits_fields {
         headers::no_store(response.headers_mut());
     }
     response

@@ -166,7 +166,7 @@ const SPECS: &[CommandSpec] = commands! {
     "sort"         -2 Write    FirstAndSortStore Value [] sort::sort,
         reads_undeclared: sort::has_key_patterns, only_reads: sort::only_reads;
     "sort_ro"      -2 Read     First    Value   [] sort::sort_ro, reads_undeclared: sort::has_key_patterns;
-    "randomkey"     1 Listing  None     Nothing [] keys::scan::randomkey;
+    "randomkey"     1 Listing  None     Nothing [] keys::random_key::randomkey;
     "keys"          2 Listing  None     Nothing [] keys::scan::keys;
     "scan"         -2 Listing  None     Nothing [NodeLocal] keys::scan::scan;
     "dbsize"        1 Listing  None     Nothing [] keys::scan::dbsize;

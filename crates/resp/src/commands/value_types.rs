@@ -23,7 +23,7 @@ pub(super) fn read_type(
     context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<&'static str>, CommandError> {
-    let mut content = context.view.get(key, Projection::Header)?;
+    let mut content = context.view.get_live(key, Projection::Header)?;
     if content.as_ref().is_some_and(is_json) {
         content = context.view.get(key, Projection::Full)?;
     }

@@ -97,6 +97,11 @@ impl KeyListing {
         Some(RangeQuery { after, limit, projection, ..RangeQuery::of(range) })
     }
 
+    /// Returns the ranges that remain to be listed, from the last one to the first.
+    pub(crate) fn ranges_in_reverse(self) -> impl Iterator<Item = KeyRange> {
+        self.prefixes.into_iter().map(|prefix| KeyRange::prefix(&prefix))
+    }
+
     /// Returns whether a key from a page belongs to the listed database.
     pub(crate) fn includes(&self, key: &Key) -> bool {
         let Some(database) = self.database else { return true };
@@ -158,7 +163,7 @@ fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
 }
 
 /// Returns the greatest possible key that starts with `prefix`.
-fn last_key_with_prefix(prefix: &str) -> Option<Key> {
+pub(crate) fn last_key_with_prefix(prefix: &str) -> Option<Key> {
     let padded = prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX);
     Key::new(&padded.collect::<String>()).ok()
 }

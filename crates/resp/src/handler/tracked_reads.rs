@@ -9,7 +9,6 @@ use crate::{
     error::CommandError,
     handler::{
         command::{CommandContext, CommandSpec},
-        properties::CommandFlag,
         side_effects::SideEffect,
     },
     node::tracking::table::{KeyRead, Validity},
@@ -36,7 +35,7 @@ impl CommandContext<'_> {
                 let validity = if spec.reads_undeclared_keys(arguments) {
                     Validity::Unknown
                 } else {
-                    self.validity_of_read(spec, &key)?
+                    self.validity_of_read(&key)?
                 };
                 let revision = self.view.stored_revision(&key);
                 let read = KeyRead { key, name: name.clone(), revision, validity };
@@ -46,11 +45,7 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    fn validity_of_read(
-        &mut self,
-        spec: &CommandSpec,
-        key: &Key,
-    ) -> Result<Validity, CommandError> {
+    fn validity_of_read(&mut self, key: &Key) -> Result<Validity, CommandError> {
         // A later command can restore the stored state, and the commit then reports no change.
         if self.view.has_pending_write(key) || self.state.hashes.has_unwritten_changes(key) {
             return Ok(Validity::Unknown);
@@ -61,7 +56,8 @@ impl CommandContext<'_> {
 
         let key_deadline = value.ttl.map(|ttl| ttl.expires_at(self.view.now()));
         let kind = CollectionKind::of(value.media_type.as_ref());
-        let field_deadline = if spec.has(CommandFlag::Hash) && kind == Some(CollectionKind::Hash) {
+        // The last field's deadline changes the reply of any command, because it ends the key.
+        let field_deadline = if kind == Some(CollectionKind::Hash) {
             let hash = Collection::open(self.view, key.clone(), CollectionKind::Hash)?;
             hash.next_field_expiry(self.view)?
         } else {

@@ -4,13 +4,15 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, ManualClock, TimeLimits};
 use kvstore_types::{
-    CollectionKind, Consistency, Key, KeyRange, MediaType, Projection, RangeQuery, Timestamp,
+    CollectionKind, Condition, Consistency, Edit, Expiry, Item, Key, KeyRange, MediaType, Mutation,
+    Patch, Projection, RangeQuery, Timestamp, WriteBatch,
 };
 use proptest::prelude::*;
 
 use super::{pagination::read_elements_page, part_keys::reminder_keys_until, *};
 use crate::{
-    Caller, Service, ServiceLimits, TransactionView, ViewError,
+    BatchExtras, BatchOutcome, Caller, ResourceDemand, Service, ServiceLimits, TransactionView,
+    ViewError,
     limits::{RECLAIMED_FIELDS_MAX, REMINDER_HORIZON_MINUTES},
 };
 
@@ -428,4 +430,58 @@ fn pages_of_elements_miss_no_field_whose_ttl_changes_between_them() {
     let mut expected: Vec<String> = fields().collect();
     expected.sort();
     assert_eq!(seen, expected);
+}
+
+/// Without probation, such a hash is found only after the store has rejected the write.
+#[test]
+fn write_that_needs_a_missing_key_succeeds_on_a_hash_whose_fields_have_expired() {
+    let increment = Patch { edit: Edit::Increment(1), expiry: Expiry::Keep, value_bytes_max: 9 };
+    let writes = [
+        (Mutation::put("1".into(), Expiry::Keep), Some(Condition::Absent)),
+        (Mutation::Patch(increment), None),
+    ];
+
+    for page_bytes in PAGE_SIZES {
+        for (mutation, condition) in writes.clone() {
+            let mut fixture = Fixture::new(page_bytes);
+            fixture.set((0..5).map(name), fixture.after(1_000));
+
+            let item = Item { key: key(), mutation, condition };
+            let write = |fixture: &Fixture| {
+                let demand = ResourceDemand::Entries { bytes: 0 };
+                let session = fixture.service.enter(Caller::unrestricted(), demand).unwrap();
+                let batch = WriteBatch::one(item.clone(), None);
+                fixture.runtime.block_on(session.batch(batch, BatchExtras::default())).unwrap()
+            };
+            assert!(!matches!(write(&fixture), BatchOutcome::Committed { .. }));
+
+            fixture.advance(1_000);
+            assert!(matches!(write(&fixture), BatchOutcome::Committed { .. }));
+            let value = fixture.transact(|view| view.get(&key(), Projection::Full)).unwrap();
+            assert_eq!(value.bytes, "1");
+        }
+    }
+}
+
+#[test]
+fn http_read_confirms_the_expiry_of_the_fields_that_it_omits() {
+    for page_bytes in PAGE_SIZES {
+        let mut fixture = Fixture::new(page_bytes);
+        fixture.set((1..5).map(name), fixture.after(1_000));
+        fixture.set(["kept".into()].into_iter(), FieldTtl::Persist);
+        fixture.advance(1_000);
+
+        let changes_revision = |consistency| {
+            let before = fixture.revision();
+            let demand = ResourceDemand::Entries { bytes: 0 };
+            let session = fixture.service.enter(Caller::unrestricted(), demand).unwrap();
+            let key = key();
+            let read = session.read_value(&key, Projection::Full, consistency);
+            let entry = fixture.runtime.block_on(read).unwrap().entry.unwrap();
+            assert_eq!(entry.value.unwrap(), r#"{"kept":"value"}"#);
+            fixture.revision() != before
+        };
+        let reads = [Consistency::Stale, Consistency::Linearizable, Consistency::Linearizable];
+        assert_eq!(reads.map(changes_revision), [false, true, false]);
+    }
 }

@@ -89,7 +89,7 @@ pub(crate) use self::{
         listing::FieldTtlListing,
     },
     garbage_collector::idle_rounds::{IdleRounds, RoundSummary},
-    head::{client_heads::check_inline_head, is_paged_head},
+    head::{client_heads::check_inline_head, expiry::HeadExpiry, is_paged_head},
     page_cache::{
         PageCache,
         committed_pages::{CheckedPages, CommittedPages},

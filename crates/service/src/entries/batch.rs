@@ -109,7 +109,7 @@ impl Session<'_> {
         audit: Option<DeletionAudit>,
     ) -> Result<BatchOutcome, ServiceError> {
         let batch = Arc::new(batch);
-        match self.write_with_patches(&batch).await? {
+        match self.write_request(&batch, self.caller.space_class(&batch)).await? {
             BatchWriteOutcome::Applied(applied) => {
                 self.log_audits(&batch, &applied, audit.as_ref());
                 Ok(self.applied_outcome(&batch, applied))

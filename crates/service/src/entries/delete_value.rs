@@ -47,7 +47,7 @@ impl Session<'_> {
             Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
 
-        Ok(match self.write(&batch, SpaceClass::Removal).await? {
+        Ok(match self.write_request(&batch, SpaceClass::Removal).await? {
             BatchWriteOutcome::Applied(Applied { items, replayed, .. }) => {
                 let existed = items.iter().any(|item| item.kind == Kind::Deleted);
                 if existed {

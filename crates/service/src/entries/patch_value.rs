@@ -60,7 +60,7 @@ impl Session<'_> {
         let item = Item { key: key.clone(), mutation, condition };
         let batch = Arc::new(single_item_batch(item, idempotency));
 
-        match self.write_with_patches(&batch).await? {
+        match self.write_request(&batch, self.caller.space_class(&batch)).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 let StoredItem { header, created } = StoredItem::of(&applied)?;
                 let value = applied.values.pop().map(|(_, value)| value);

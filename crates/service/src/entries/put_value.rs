@@ -50,7 +50,7 @@ impl Session<'_> {
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
         let class = self.caller.space_class(&batch);
 
-        match self.write(&batch, class).await? {
+        match self.write_request(&batch, class).await? {
             BatchWriteOutcome::Applied(applied) => {
                 let StoredItem { header, created } = StoredItem::of(&applied)?;
                 let entry = self.redact(Entry::new(put.key, header, put.value));

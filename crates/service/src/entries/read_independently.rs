@@ -16,16 +16,19 @@ impl Session<'_> {
     pub async fn read_independently(
         &self,
         keys: &[Key],
-        mut consistency: Consistency,
+        consistency: Consistency,
     ) -> Result<ReadManyResult, ServiceError> {
         self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
 
         let mut memory = ResponseReservation::new(self.budget());
         let mut entries = Vec::with_capacity(keys.len());
+        let mut omits_fields = false;
+        let mut chunk_consistency = consistency;
         for chunk in keys.chunks(INDEPENDENT_READS_MAX) {
-            let reads =
-                chunk.iter().map(|key| self.store.start_read(key, Projection::Full, consistency));
+            let reads = chunk
+                .iter()
+                .map(|key| self.store.start_read(key, Projection::Full, chunk_consistency));
 
             // Wait for all reads even after an error. An abandoned read would still hold its memory
             // when the client repeats the reads singly.
@@ -33,7 +36,10 @@ impl Session<'_> {
                 // The fields of a large hash are stored separately, and must be assembled.
                 let entry = match read? {
                     Some(head) if is_hash_head(&head) => {
-                        Box::pin(self.document_of(head, Projection::Full, consistency)).await?
+                        let read = self.document_of(head, Projection::Full, consistency);
+                        let visible = Box::pin(read).await?;
+                        omits_fields |= visible.as_ref().is_none_or(|visible| visible.omits_fields);
+                        visible.map(|visible| visible.entry)
                     }
                     entry => entry,
                 };
@@ -47,11 +53,11 @@ impl Session<'_> {
 
             // The first chunk has brought any local data up to date.
             if self.store.capabilities().store_wide_order {
-                consistency = Consistency::Stale;
+                chunk_consistency = Consistency::Stale;
             }
         }
 
         let ReservedRead { value: entries, reservation } = memory.attach(entries);
-        Ok(ReadManyResult { entries, applied, reservation })
+        Ok(ReadManyResult { entries, applied, omits_fields, reservation })
     }
 }

@@ -21,6 +21,8 @@ pub struct ReadManyResult {
     /// For a stale read, the revision up to which all changes are included. Not every store can
     /// report it.
     pub applied: Option<Revision>,
+    /// Whether expired fields of a hash were left out, so that the result must not be cached.
+    pub omits_fields: bool,
     /// The memory reservation for the entries, which must be held until they have been sent.
     pub reservation: Reservation,
 }
@@ -47,7 +49,7 @@ impl Session<'_> {
 
         let mut attempts = 0;
         loop {
-            let ReservedRead { value: mut entries, reservation } =
+            let ReservedRead { value: entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
             self.check_document_sizes(&entries)?;
 
@@ -59,8 +61,9 @@ impl Session<'_> {
             } else {
                 OnChange::AcceptNewer
             };
-            if self.try_replace_heads(&mut entries, consistency, on_change).await? {
-                return Ok(ReadManyResult { entries, applied, reservation });
+            let mut result = ReadManyResult { entries, applied, omits_fields: false, reservation };
+            if self.try_replace_heads(&mut result, consistency, on_change).await? {
+                return Ok(result);
             }
         }
     }
@@ -69,15 +72,18 @@ impl Session<'_> {
     /// `false` at the first hash that has changed since its head was read.
     async fn try_replace_heads(
         &self,
-        entries: &mut [Option<Entry>],
+        result: &mut ReadManyResult,
         consistency: Consistency,
         on_change: OnChange,
     ) -> Result<bool, ServiceError> {
-        for entry in entries {
+        for entry in &mut result.entries {
             let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
             let revision = head.header.revision;
-            *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
+            let visible = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
+            result.omits_fields |= visible.as_ref().is_none_or(|visible| visible.omits_fields);
+            *entry = visible.map(|visible| visible.entry);
 
+            // A hash whose fields have all expired looks like one that was deleted in the meantime.
             let has_changed = entry.as_ref().is_none_or(|read| read.header.revision != revision);
             if has_changed && on_change == OnChange::Stop {
                 return Ok(false);

@@ -12,6 +12,8 @@ pub struct ReadValueResult {
     /// For a stale read, the revision up to which all changes are included. Not every store can
     /// report it.
     pub applied: Option<Revision>,
+    /// Whether expired fields of a hash were left out, so that the result must not be cached.
+    pub omits_fields: bool,
 }
 
 impl Session<'_> {
@@ -28,14 +30,17 @@ impl Session<'_> {
         self.caller.check_key(Permission::Read, key)?;
 
         let applied = self.stale_read_revision(consistency);
+        let mut omits_fields = false;
         let entry = match self.store.read(key, projection, consistency).await? {
             // The fields of a large hash are stored separately, and are assembled into a JSON
             // object.
             Some(head) if is_hash_head(&head) => {
-                Box::pin(self.document_of(head, projection, consistency)).await?
+                let visible = Box::pin(self.document_of(head, projection, consistency)).await?;
+                omits_fields = visible.as_ref().is_some_and(|visible| visible.omits_fields);
+                visible.map(|visible| visible.entry)
             }
             entry => entry,
         };
-        Ok(ReadValueResult { entry, applied })
+        Ok(ReadValueResult { entry, applied, omits_fields })
     }
 }

@@ -5,7 +5,7 @@ mod checks;
 mod writes;
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicI64},
     time::Duration,
 };
 
@@ -74,6 +74,8 @@ pub struct Service {
     pub(crate) collections: CollectionSettings,
     pub(crate) shared_pages: Arc<SharedPages>,
     pub(crate) transactions: Arc<TransactionState>,
+    /// The end of the last jump of the clock, in microseconds, if no hash had field TTLs then.
+    pub(crate) jump_without_fields: Arc<AtomicI64>,
     slow_log: Arc<SlowLog>,
     low_space: Arc<LowSpacePolicy>,
     pub(crate) last_compaction: Arc<Mutex<Option<watch::Receiver<CompactionProgress>>>>,
@@ -108,6 +110,7 @@ impl Service {
             collections,
             shared_pages: Arc::new(SharedPages::new(collections.shared_pages_bytes)),
             transactions,
+            jump_without_fields: Arc::default(),
             slow_log: Arc::default(),
             low_space: Arc::default(),
             last_compaction: Arc::default(),

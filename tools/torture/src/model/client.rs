@@ -120,9 +120,17 @@ impl ModelClient {
         reply_indexes.into_iter().map(|index| replies.get(index).map(outcome)).collect()
     }
 
-    /// Returns the number of fields in a hash as HTTP shows it, which includes the expired fields
-    /// that have not been reclaimed. Returns `None` if the key does not exist.
+    /// Returns the number of fields in a hash, including the expired fields that have not been
+    /// reclaimed. Returns `None` if the key does not exist.
     pub(super) async fn stored_fields(&self, key: &Key) -> anyhow::Result<Option<usize>> {
+        // Only a page that is addressed by its position counts the expired fields.
+        match self.clients.http.read_elements(key, Some("@0"), 1).await {
+            Ok(page) => return Ok(page.map(|page| page.length as usize)),
+            // The hash is a JSON object.
+            Err(error) if error.status() == Some(409) => {}
+            Err(error) => return Err(error.into()),
+        }
+
         let Some(entry) = self.clients.http.get_raw(key).await? else { return Ok(None) };
         let fields: serde_json::Map<String, Value> = serde_json::from_slice(&entry.value)?;
         Ok(Some(fields.len()))

@@ -118,12 +118,16 @@ pub(crate) async fn read_range(
         consistency == Consistency::Stale && api.session.reports_applied_revision();
     let applied = reports_applied.then_some(read.page.applied);
 
+    let omits_fields = read.omits_fields;
     let mut response = if is_count_only {
         count_response(&read.page)
     } else {
         entries_response(api, read, &query).await?
     };
     headers::set_applied_revision(response.headers_mut(), applied);
+    if omits_fields {
+        headers::no_store(response.headers_mut());
+    }
     Ok(response)
 }
 
@@ -132,7 +136,7 @@ async fn entries_response(
     read: ReadRangeResult,
     query: &Query<'_>,
 ) -> Result<Response, ApiProblem> {
-    let ReadRangeResult { mut page, reservation } = read;
+    let ReadRangeResult { mut page, reservation, .. } = read;
     let mut reservations = vec![reservation];
     let mut names_field = Vec::new();
     if query.flag("redis_names")? {
@@ -177,7 +181,7 @@ async fn delimited_response(
     let prefix = query.non_empty("prefix").unwrap_or_default();
     let folders =
         DelimitedQuery { scan, prefix, delimiter, prefixes_only: query.flag("folders_only")? };
-    let DelimitedPage { entries, prefixes, next, reservations } =
+    let DelimitedPage { entries, prefixes, next, omits_fields, reservations } =
         api.session.read_delimited(folders).await?;
 
     let listing = PageContents {
@@ -187,7 +191,11 @@ async fn delimited_response(
         next,
         reservations,
     };
-    page_response(api, listing, query).await
+    let mut response = page_response(api, listing, query).await?;
+    if omits_fields {
+        headers::no_store(response.headers_mut());
+    }
+    Ok(response)
 }
 
 /// List keys (headers only)

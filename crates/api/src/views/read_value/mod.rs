@@ -32,6 +32,9 @@ use crate::{
 /// the response is the raw value with its stored media type. The raw value is also returned if it
 /// is an image, audio or video whose type `Accept` prefers to JSON.
 ///
+/// A Redis hash is returned without its expired fields. Until the server has deleted them, the
+/// response has no ETag and is never 304, and `If-Range` selects the whole value.
+///
 /// Raw values support `Range` requests, which return status 206. That status is not listed below
 /// because a second success status would change the return types of generated clients.
 #[cfg_attr(test, utoipa::path(
@@ -54,12 +57,15 @@ use crate::{
 ))]
 pub(crate) async fn read_value(
     api: &RequestContext<'_>,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response, ApiProblem> {
     let read = ReadParameters::parse(&request)?;
-    let ReadValueResult { entry, applied } =
+    let ReadValueResult { entry, applied, omits_fields } =
         api.session.read_value(&read.key, Projection::Full, read.consistency).await?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
+    if omits_fields {
+        ignore_cached_copy(request.headers_mut());
+    }
 
     let header = entry.header;
     let format = read.format(&request, entry.media_type.as_ref());
@@ -67,10 +73,11 @@ pub(crate) async fn read_value(
         return Ok(response);
     }
 
-    match format {
-        ResponseFormat::Json => Ok(entry_json_response(entry_body(entry), &header, applied)),
-        ResponseFormat::Raw => raw_range_response(entry, request.headers(), applied),
-    }
+    let response = match format {
+        ResponseFormat::Json => entry_json_response(entry_body(entry), &header, applied),
+        ResponseFormat::Raw => raw_range_response(entry, request.headers(), applied)?,
+    };
+    Ok(uncacheable_if(omits_fields, response))
 }
 
 /// Read a value (headers only)
@@ -87,35 +94,60 @@ pub(crate) async fn read_value(
 ))]
 pub(crate) async fn head_value(
     api: &RequestContext<'_>,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response, ApiProblem> {
     let read = ReadParameters::parse(&request)?;
-    let ReadValueResult { entry, applied } =
+    let ReadValueResult { entry, applied, omits_fields } =
         api.session.read_value(&read.key, Projection::Header, read.consistency).await?;
     let Entry { header, media_type, .. } = entry.ok_or_else(|| not_found_as_of(applied))?;
+    if omits_fields {
+        ignore_cached_copy(request.headers_mut());
+    }
 
     let format = read.format(&request, media_type.as_ref());
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
     if format == ResponseFormat::Json {
-        return Ok(entry_json_response(Body::new(UnknownLengthBody), &header, applied));
+        let response = entry_json_response(Body::new(UnknownLengthBody), &header, applied);
+        return Ok(uncacheable_if(omits_fields, response));
     }
 
     let mut response =
         raw_response(Body::new(UnknownLengthBody), &header, media_type.as_ref(), applied);
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(header.value_len));
-    Ok(response)
+    Ok(uncacheable_if(omits_fields, response))
 }
 
 /// Builds the JSON response to an unconditional read.
 pub(crate) fn unconditional_read_response(
     read: Result<ReadValueResult, ServiceError>,
 ) -> Result<Response, ApiProblem> {
-    let ReadValueResult { entry, applied } = read?;
+    let ReadValueResult { entry, applied, omits_fields } = read?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
-    Ok(entry_json_response(entry_body(entry), &header, applied))
+    Ok(uncacheable_if(omits_fields, entry_json_response(entry_body(entry), &header, applied)))
+}
+
+/// Removes the headers with which a client refers to its own copy of a value. That copy may have
+/// the current revision, and still contain fields that have expired since.
+fn ignore_cached_copy(headers: &mut HeaderMap) {
+    headers.remove(header::IF_NONE_MATCH);
+    headers.remove(header::IF_MODIFIED_SINCE);
+
+    let validators = [header::IF_RANGE, header::IF_MATCH, header::IF_UNMODIFIED_SINCE];
+    if validators.iter().any(|name| headers.contains_key(name)) {
+        headers.remove(header::RANGE);
+    }
+}
+
+/// The revision does not identify a hash that omits expired fields, so such a hash has no ETag.
+fn uncacheable_if(omits_fields: bool, mut response: Response) -> Response {
+    if omits_fields {
+        response.headers_mut().remove(header::ETAG);
+        headers::no_store(response.headers_mut());
+    }
+    response
 }
 
 /// The parsed parameters of a read request.

@@ -2,6 +2,7 @@
 //! the error starts and ends in each phase of a server's life, on each deployment.
 
 mod deployment;
+mod expired_fields;
 mod probation;
 
 use std::{path::Path, thread};

@@ -23,31 +23,31 @@ use crate::{
     },
 };
 
-const DAY: i64 = 86_400;
+pub(super) const DAY: i64 = 86_400;
 /// A jump of this many seconds is followed at once and without probation.
 const SMALL_JUMP: i64 = 800;
 /// The TTL of the fields, which passes in either jump.
 const TTL: i64 = 700;
 /// With the default settings, hashes of these lengths are inline and paged.
-const LENGTHS: [usize; 2] = [2, 300];
+pub(super) const LENGTHS: [usize; 2] = [2, 300];
 
 /// A single node whose system clock a test can shift.
-struct ShiftedNode {
-    server: ServerProcess,
+pub(super) struct ShiftedNode {
+    pub(super) server: ServerProcess,
     faults: Faults,
     flags: &'static [&'static str],
     dir: TempDir,
 }
 
 impl ShiftedNode {
-    fn start(error: i64, flags: &'static [&'static str]) -> Self {
+    pub(super) fn start(error: i64, flags: &'static [&'static str]) -> Self {
         let dir = TempDir::new().expect("a directory");
         let faults = Faults::new(dir.path(), "node");
         faults.shift_clock(error);
         Self { server: serve(&dir, &faults, flags), faults, flags, dir }
     }
 
-    fn restart(self, error: i64) -> Self {
+    pub(super) fn restart(self, error: i64) -> Self {
         let Self { server, faults, flags, dir } = self;
         server.stop();
         faults.shift_clock(error);
@@ -66,20 +66,22 @@ impl ShiftedNode {
     }
 
     #[track_caller]
-    fn query(&self, commands: &str) -> String {
+    pub(super) fn query(&self, commands: &str) -> String {
         succeed(&mut RespClient::connect(&self.server), commands)
     }
 
-    /// Returns the fields that HTTP shows, which are all that are stored.
-    fn stored_fields(&self, key: &str) -> Value {
-        json_body(&request(&self.server, &format!("GET kv/{key}/"), "", &Value::Null))["value"]
-            .take()
+    /// Returns the number of stored fields, or 0 if the key holds no collection. A page that is
+    /// addressed by its position counts the expired fields too.
+    fn stored_fields(&self, key: &str) -> usize {
+        let line = format!("GET elements/{key}/?cursor=@0&limit=1");
+        let page = json_body(&request(&self.server, &line, "", &Value::Null));
+        page["length"].as_u64().unwrap_or(0) as usize
     }
 
     /// Waits until the background task has deleted a field that has expired after this call began.
     fn wait_for_a_round(&self) {
         self.query("HSETEX marker PX 1 FIELDS 1 f 1");
-        eventually("the marker is deleted", || self.query("EXISTS marker") == ":0");
+        eventually("the marker is deleted", || self.stored_fields("marker") == 0);
     }
 }
 
@@ -95,7 +97,7 @@ fn now() -> i64 {
 }
 
 /// Returns the commands that create a hash, all of whose fields expire after [`TTL`].
-fn expiring(key: &str, length: usize) -> String {
+pub(super) fn expiring(key: &str, length: usize) -> String {
     let fields = Vec::from_iter((0..length).map(element)).join(" ");
     format!("{}; HEXPIRE {key} {TTL} FIELDS {length} {fields}", add("hash", key, 0..length))
 }
@@ -132,11 +134,11 @@ const CASES: [Case; 15] = [
     case("later-deadline", "PING", "HSETEX @ PX 1 FIELDS 1 brief 1", 0),
     case("deleted-by-name", "PING", "HDEL @ #", -1),
     case("hidden-key", "EXPIRE @ 80000", "PING", 0),
-    case("persisted", "EXPIRE @ 900000", "PERSIST @", 0),
-    case("patched", "PING", "PING", 1),
+    case("persisted", "HSET @ plain 1; EXPIRE @ 900000", "PERSIST @", 1),
+    case("patched", "HSET @ plain 1", "PING", 2),
     case("appended", "PING", "PING", 1),
-    Case { ends_at: "@-new", ..case("renamed", "PING", "RENAME @ @-new", 0) },
-    Case { ends_at: "@-new", ..case("copied", "PING", "COPY @ @-new", 0) },
+    Case { ends_at: "@-new", ..case("renamed", "HSET @ plain 1", "RENAME @ @-new", 1) },
+    Case { ends_at: "@-new", ..case("copied", "HSET @ plain 1", "COPY @ @-new", 1) },
 ];
 
 /// Returns each case with each length, and the key of its hash.
@@ -168,7 +170,7 @@ fn fields_survive_and_are_deleted_on_time(correct_clock: fn(ShiftedNode) -> Shif
         let append = json!({"type": "hash", "elements": [["new", "1"]]});
         call(&node.server, &format!("POST elements/appended{length}/"), &append);
         eventually("the later deadline is handled as usual", || {
-            node.stored_fields(&format!("later-deadline{length}"))["brief"].is_null()
+            node.stored_fields(&format!("later-deadline{length}")) == length
         });
     }
     node.wait_for_a_round();
@@ -189,7 +191,7 @@ fn fields_survive_and_are_deleted_on_time(correct_clock: fn(ShiftedNode) -> Shif
     for (case, _, key) in hashes() {
         let key = fill_in(case.ends_at, &key);
         eventually(&format!("the fields of {key} are deleted"), || {
-            node.stored_fields(&key)[element(1)].is_null()
+            node.stored_fields(&key) <= case.difference.max(0).unsigned_abs()
         });
     }
 }
@@ -231,13 +233,10 @@ fn deadlines_after_the_jump_are_deleted_while_the_others_are_retained() {
 
     let node = node.restart(DAY);
     node.shift(DAY + SMALL_JUMP);
-    eventually("the hash without retained fields is deleted", || {
-        node.query("EXISTS alone") == ":0"
-    });
+    eventually("the hash without retained fields is deleted", || node.stored_fields("alone") == 0);
     for length in LENGTHS {
         eventually("only the retained fields remain", || {
-            let fields = node.stored_fields(&format!("h{length}"));
-            fields.as_object().is_some_and(|fields| fields.len() == length)
+            node.stored_fields(&format!("h{length}")) == length
         });
         assert_eq!(node.query(&format!("HLEN h{length}")), ":0");
     }

@@ -67,6 +67,18 @@ const WITH_ONLY_AN_EXPIRED_FIELD: &[(&str, &str)] = &[
     ("HSET h new 1; TTL h; HGETALL h", ":1 :-1 [new 1]"),
     ("HSETEX h EX 9000 FIELDS 1 new 1; TTL h; HLEN h", ":1 :-1 :1"),
     ("HDEL h gone; EXISTS h", ":0 :0"),
+    ("EXISTS h; TOUCH h; TYPE h; TTL h; PEXPIRETIME h; KEYS h", ":0 :0 +none :-2 :-2 []"),
+    ("OBJECT ENCODING h; OBJECT REFCOUNT h; MEMORY USAGE h", "nil nil nil"),
+    ("GET h; GETDEL h; STRLEN h; GETRANGE h 0 1; BITCOUNT h; LCS h h LEN", "nil nil :0  :0 :0"),
+    ("LLEN h; SMEMBERS h; ZCARD h; XLEN h; SORT h", ":0 [] :0 :0 []"),
+    ("EXPIRE h 9; PERSIST h; SET h 1 XX; COPY h c REPLACE; MOVE h 1", ":0 :0 nil :0 :0"),
+    ("RENAME h c", "-ERR no such key"),
+    ("DEL h; SCAN 0 MATCH h", ":0 [0 []]"),
+    ("SET h 1 NX KEEPTTL; TTL h", "+OK :-1"),
+    ("MSETNX h 1; GET h", ":1 1"),
+    ("INCR h; TTL h", ":1 :-1"),
+    ("RPUSH h a; TTL h; LRANGE h 0 -1", ":1 :-1 [a]"),
+    ("SET c 1; RENAMENX c h; GET h", "+OK :1 1"),
 ];
 
 /// Runs commands in `MULTI`, and returns their replies.
@@ -81,19 +93,19 @@ fn transaction(wire: &mut RespClient, commands: &str) -> Vec<String> {
 }
 
 /// Returns the replies to commands that run after the field `gone` has expired, but before it is
-/// reclaimed. Their transaction proves this by the hash's size. If the background task was faster,
-/// the attempt is repeated.
-fn before_reclaiming(wire: &mut RespClient, setup: &str, commands: &str) -> String {
-    let setup = format!("DEL h; {setup}; HPEXPIRE h 1 FIELDS 1 gone; MEMORY USAGE h");
-    let commands = format!("MEMORY USAGE h; HPTTL h FIELDS 1 gone; {commands}");
+/// reclaimed. Their transaction proves this with `probe`, whose reply changes only with the
+/// deletion. If the background task was faster, the attempt is repeated.
+fn before_reclaiming(wire: &mut RespClient, setup: &str, probe: &str, commands: &str) -> String {
+    let setup = format!("DEL h; {setup}; HPEXPIRE h 1 FIELDS 1 gone; {probe}");
+    let commands = format!("{probe}; HPTTL h FIELDS 1 gone; {commands}");
 
     let mut result = None;
     eventually("the commands run before the field is reclaimed", || {
-        let size = transaction(wire, &setup).pop().expect("a size");
+        let stored = transaction(wire, &setup).pop().expect("a reply");
         eventually("the field expires", || wire.query("HPTTL h FIELDS 1 gone") == "[:-2]");
 
         let replies = transaction(wire, &commands).join(" ");
-        result = replies.strip_prefix(&format!("{size} [:-2] ")).map(str::to_owned);
+        result = replies.strip_prefix(&format!("{stored} [:-2] ")).map(str::to_owned);
         result.is_some()
     });
     result.expect("replies")
@@ -107,12 +119,14 @@ fn every_command_hides_an_expired_field(backend: Backend, preparation: &str) {
 
     let setup = format!("{start}; HSET h kept 1; HSETEX h PXAT {FAR} FIELDS 1 later 3");
     for (commands, expected) in WITH_ONE_EXPIRED_FIELD {
-        assert_eq!(before_reclaiming(&mut wire, &setup, commands), *expected, "{commands}");
+        let replies = before_reclaiming(&mut wire, &setup, "MEMORY USAGE h", commands);
+        assert_eq!(replies, *expected, "{commands}");
     }
 
     let setup = format!("{start}; EXPIRE h 9000");
     for (commands, expected) in WITH_ONLY_AN_EXPIRED_FIELD {
-        assert_eq!(before_reclaiming(&mut wire, &setup, commands), *expected, "{commands}");
+        let replies = before_reclaiming(&mut wire, &setup, "SCAN 0 MATCH h", commands);
+        assert_eq!(replies, *expected, "{commands}");
     }
 }
 

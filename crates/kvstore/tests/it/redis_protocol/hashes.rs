@@ -1,6 +1,8 @@
-//! Tests large hashes, many commands on one hash, and the JSON types of fields.
+//! Tests large hashes, many commands on one hash, the JSON types of fields, and string commands on
+//! hashes.
 
 use crate::support::{
+    collections::{add, succeed},
     resp_client::{CommandArgs, RespClient, assert_starts_with, encode, split_command, start},
     running::expect_exit,
 };
@@ -80,6 +82,36 @@ fn increments_keep_the_json_type_of_a_field() {
         wire.query("TYPE h; GET h"),
         r#"+hash; {"visits":3,"price":1.75,"huge":1e200,"text":"2","new":"1"}"#
     );
+}
+
+#[test]
+fn of_the_string_commands_only_get_reads_a_hash() {
+    const REFUSED: &str = "GETDEL h; GETSET h 1; SET h 1 GET; SET h 1 NX GET; GETEX h; \
+        GETEX h PX 1; STRLEN h; GETRANGE h 0 -1; SUBSTR h 0 -1; APPEND h 1; SETRANGE h 0 1; INCR h; \
+        INCRBYFLOAT h 1; GETBIT h 0; SETBIT h 0 1; BITCOUNT h; BITPOS h 1; BITOP NOT other h; \
+        BITFIELD_RO h GET u8 0; PFADD h a; PFCOUNT h";
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    succeed(&mut wire, "SET text {}; RPUSH names h");
+
+    for (create, is_readable) in [
+        (add("hash", "h", 0..2), true),
+        (add("hash", "h", 0..2_000), true),
+        ("HSETEX h EX 9000 FIELDS 1 f 1".into(), false),
+    ] {
+        succeed(&mut wire, &format!("DEL h; {create}"));
+        let before = wire.query("HGETALL h; TTL h");
+
+        for command in REFUSED.split("; ") {
+            let reply = wire.query(command);
+            assert!(reply.starts_with("-WRONGTYPE"), "{command}: {reply:.80}");
+        }
+        assert_starts_with(&wire.query("LCS h text"), "-ERR The specified keys must contain");
+        assert_eq!(wire.query("MGET text h; SORT names BY nosort GET *"), "[{} nil]; [nil]");
+
+        assert_eq!(wire.query("GET h").starts_with('{'), is_readable);
+        assert_eq!(wire.query("HGETALL h; TTL h"), before);
+    }
 }
 
 /// Each of these pipelines would block an async worker thread for minutes if the server did not

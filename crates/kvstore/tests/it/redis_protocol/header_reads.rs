@@ -123,8 +123,10 @@ fn scan_and_type_agree_on_every_kind_of_value(backend: Backend) {
         assert_eq!(wire.query(&commands.join("; ")), expected);
     }
     assert_eq!(wire.query("SCAN 0 MATCH *large* TYPE hash"), "[0 [json:large-object]]");
-    assert_eq!(wire.query("STRLEN json:large-object; STRLEN none"), ":10008; :0");
-    assert!(wire.query("STRLEN list").starts_with("-WRONGTYPE"));
+    assert_eq!(wire.query("STRLEN json:large-array; STRLEN none"), ":10004; :0");
+    for key in ["list", "json:large-object"] {
+        assert!(wire.query(&format!("STRLEN {key}")).starts_with("-WRONGTYPE"), "{key}");
+    }
 
     // A transaction sees its own writes.
     let block = "MULTI; HSET new f v; DEL hash; SET json:object s; SCAN 0 TYPE hash; TYPE new; \

@@ -295,6 +295,14 @@ fn info_counts_hashes_with_field_ttls_and_expired_fields() {
     eventually("the fields are counted", || info_field(&mut wire, "expired_subkeys") == "2");
 }
 
+#[test]
+fn idle_time_is_refused_because_reads_are_not_recorded() {
+    let (server, _storage) = Backend::Embedded.start(&LISTEN);
+    let replies =
+        RespClient::connect(&server).query("OBJECT IDLETIME k; SET k 1; OBJECT IDLETIME k");
+    assert_starts_with(&replies, "nil; +OK; -ERR idle time is not tracked");
+}
+
 fn changes_of_field_ttls_are_keyspace_events(backend: Backend) {
     let (server, _storage) = backend.start(&[&LISTEN[..], &SMALL_PAGES].concat());
     let mut wire = RespClient::connect(&server);

@@ -5,7 +5,8 @@
 //! then calls `add_long_names` for the keys that had to wait, and finally `into_reply`.
 
 use bytes::Bytes;
-use kvstore_types::{Key, redis_names::is_shortened};
+use kvstore_service::TransactionValue;
+use kvstore_types::{CollectionKind, Key, redis_names::is_shortened};
 
 use crate::{
     data::{databases::DatabaseNumber, deadline::Deadline, glob::Glob},
@@ -25,6 +26,8 @@ pub(super) struct MatchingNames<'a> {
     /// The keys from the first shortened one on. The later keys wait too, so that the names stay in
     /// key order and a scan can end after any of them without returning a name twice.
     waiting: Vec<Key>,
+    /// The waiting keys that are left out if all of their fields have expired.
+    hashes: Vec<Key>,
 }
 
 impl<'a> MatchingNames<'a> {
@@ -37,6 +40,7 @@ impl<'a> MatchingNames<'a> {
             name_bytes: 0,
             charged_bytes: 0,
             waiting: Vec::new(),
+            hashes: Vec::new(),
         }
     }
 
@@ -45,6 +49,24 @@ impl<'a> MatchingNames<'a> {
             return self.add_name(self.database.name(key));
         }
         self.waiting.push(key.clone());
+        Ok(())
+    }
+
+    /// Like [`Self::add`], but leaves out a hash whose fields have all expired. Such a hash must wait,
+    /// because a listing does not show its fields.
+    pub(super) fn add_if_live(
+        &mut self,
+        key: &Key,
+        content: &TransactionValue,
+    ) -> Result<(), CommandError> {
+        if CollectionKind::of(content.media_type.as_ref()) != Some(CollectionKind::Hash) {
+            return self.add(key);
+        }
+
+        if self.may_match(key)? {
+            self.hashes.push(key.clone());
+            self.waiting.push(key.clone());
+        }
         Ok(())
     }
 
@@ -66,6 +88,10 @@ impl<'a> MatchingNames<'a> {
         let mut waiting = std::mem::take(&mut self.waiting);
         // The keys that this transaction has written are listed after the others.
         waiting.sort_unstable();
+
+        let mut expired = context.view.expired_among_listed(&std::mem::take(&mut self.hashes))?;
+        expired.sort_unstable();
+        waiting.retain(|key| expired.binary_search(key).is_err());
 
         let mut keys = waiting.iter();
         let mut bytes = 0;

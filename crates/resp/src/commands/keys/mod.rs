@@ -5,6 +5,7 @@ pub(super) mod flush;
 mod matching_names;
 pub(super) mod object;
 mod pages;
+pub(super) mod random_key;
 pub(super) mod scan;
 pub(super) mod ttls;
 mod type_filter;
@@ -80,7 +81,7 @@ fn copy_value(
     to: &Key,
     if_exists: IfExists,
 ) -> Result<TransferOutcome, CommandError> {
-    let Some(content) = view.get(from, Projection::Full)? else {
+    let Some(content) = view.get_live(from, Projection::Full)? else {
         return Ok(TransferOutcome::NoSource);
     };
     if must_keep_destination(view, from, to, if_exists)? {
@@ -103,7 +104,7 @@ fn move_value(
     to: &Key,
     if_exists: IfExists,
 ) -> Result<TransferOutcome, CommandError> {
-    let Some(content) = view.get(from, Projection::Full)? else {
+    let Some(content) = view.get_live(from, Projection::Full)? else {
         return Ok(TransferOutcome::NoSource);
     };
     if must_keep_destination(view, from, to, if_exists)? {

@@ -26,6 +26,12 @@ const NO_FREQUENCY: CommandError = CommandError::text(
      when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
+/// The time since the last write could make a program delete keys that are still being read.
+const NO_IDLE_TIME: CommandError = CommandError::text(
+    "ERR idle time is not tracked, because kvstore does not record reads; to remove unused keys, \
+     give them a TTL and renew it with GETEX or EXPIRE",
+);
+
 pub(crate) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
 
@@ -35,8 +41,7 @@ pub(crate) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             Ok(kind.map_or(Reply::Null, |kind| Reply::bulk(encoding(kind))))
         }
         ("freq", [name]) => if_exists(context, name, Err(NO_FREQUENCY)),
-        // The time since the last write could make a program delete keys that are still being read.
-        ("idletime", [name]) => if_exists(context, name, Ok(Reply::Integer(0))),
+        ("idletime", [name]) => if_exists(context, name, Err(NO_IDLE_TIME)),
         ("refcount", [name]) => if_exists(context, name, Ok(Reply::Integer(1))),
         _ => OBJECT.other(subcommand, arguments.len()),
     }

@@ -1,5 +1,5 @@
-//! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They see only the keys that
-//! the caller may read.
+//! Commands that list keys: `SCAN`, `KEYS` and `DBSIZE`. They see only the keys that the
+//! caller may read.
 //!
 //! A `SCAN` cursor is a number for which this node remembers the last key that was covered.
 //! [`scan_cursors`](crate::node::scan_cursors) decides whether an unknown cursor restarts the scan
@@ -13,7 +13,7 @@ use kvstore_types::limits::PAGE_ENTRIES_MAX;
 
 use super::{
     matching_names::MatchingNames,
-    pages::{PageRead, next_page, visit_headers, visit_page},
+    pages::{PageRead, visit_headers, visit_page},
     type_filter::TypeFilter,
 };
 use crate::{
@@ -114,7 +114,9 @@ pub(crate) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut listing = KeyListing::new(caller, Permission::Read, database, &pattern.prefix(), None)?;
 
     let mut matches = MatchingNames::new(pattern, context);
-    while visit_headers(context, &mut listing, |key, _| matches.add(key))? == PageRead::Visited {
+    while visit_headers(context, &mut listing, |key, content| matches.add_if_live(key, content))?
+        == PageRead::Visited
+    {
         // `KEYS` has no cursor, so all long names of the page are read at once.
         matches.add_long_names(context, usize::MAX)?;
         matches.charge(context)?;
@@ -158,22 +160,4 @@ fn explain_count_error(context: &CommandContext<'_>, error: CommandError) -> Com
 
 pub(crate) fn dbsize(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     Ok(Reply::count(count(context, context.client.database)?.keys))
-}
-
-pub(crate) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
-    let database = context.client.database;
-    let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
-
-    // The key is chosen from the first page that has any.
-    let mut keys = Vec::new();
-    while keys.is_empty() {
-        let Some(page) = next_page(context, &mut listing)? else { return Ok(Reply::Null) };
-        keys = page;
-    }
-    let Some(key) = keys.get(rand::random_range(0..keys.len())) else {
-        return Ok(Reply::Null);
-    };
-
-    let original = context.view.original_names(std::slice::from_ref(key))?.pop().flatten();
-    Ok(original.map_or_else(|| Reply::bulk(database.name(key)), Reply::Bulk))
 }

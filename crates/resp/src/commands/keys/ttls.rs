@@ -44,7 +44,7 @@ pub(crate) fn ttl(
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else {
+    let Some(content) = context.view.get_live(&context.key(name)?, Projection::Header)? else {
         return Ok(Reply::Integer(-2));
     };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };

@@ -35,7 +35,9 @@ pub(crate) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     }
 
     let key = context.key(name)?;
-    let Some(content) = context.view.get(&key, Projection::Header)? else { return Ok(Reply::Null) };
+    let Some(content) = context.view.get_live(&key, Projection::Header)? else {
+        return Ok(Reply::Null);
+    };
 
     let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
     size += context.view.value_len(&key)?.unwrap_or(0);

@@ -158,7 +158,7 @@ fn open_source(
     name: &[u8],
 ) -> Result<(Collection, CollectionKind), CommandError> {
     let key = context.key(name)?;
-    let kind = match context.view.get(&key, Projection::Full)? {
+    let kind = match context.view.get_live(&key, Projection::Full)? {
         None => List,
         Some(content) => match CollectionKind::of(content.media_type.as_ref()) {
             Some(kind @ (List | Set | SortedSet)) => kind,

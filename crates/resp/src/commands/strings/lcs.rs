@@ -46,7 +46,7 @@ pub(crate) fn lcs(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Comm
 /// Reads a string. A missing key counts as an empty one.
 fn read_operand(context: &mut CommandContext<'_>, name: &[u8]) -> Result<Bytes, CommandError> {
     let key = context.key(name)?;
-    match context.view.get(&key, Projection::Full)? {
+    match context.view.get_live(&key, Projection::Full)? {
         None => Ok(Bytes::new()),
         Some(value) if type_name(&value) == "string" => Ok(value.bytes),
         Some(_) => Err(CommandError::text("ERR The specified keys must contain string values")),

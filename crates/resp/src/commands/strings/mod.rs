@@ -1,5 +1,5 @@
-//! The string commands. This file has `GET`, `SET` and their variants. Reading a hash as a string
-//! returns its JSON text.
+//! The string commands. This file has `GET`, `SET` and their variants. Only a plain `GET` returns a
+//! hash, as its JSON text.
 
 pub(super) mod counters;
 pub(super) mod lcs;
@@ -10,15 +10,18 @@ pub(super) mod values;
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
-use kvstore_types::{CollectionKind, Key, Projection};
+use kvstore_types::Key;
 
 use self::{
     set_options::{ExpiryOption, KeyCondition, SetOptions},
-    values::read_text,
+    values::{read_string, read_text},
 };
-use super::options::expire_time::{EX, ExpireTime, PX};
+use super::{
+    options::expire_time::{EX, ExpireTime, PX},
+    value_types::read_type,
+};
 use crate::{
-    error::CommandError,
+    error::{CommandError, WRONG_TYPE},
     handler::{
         arguments::{keyword, pairs, split},
         command::{CommandContext, CommandResult},
@@ -29,14 +32,15 @@ use crate::{
 
 pub(super) fn get(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    Ok(value(context, &context.key(name)?)?.into())
+    let content = read_text(context, &context.key(name)?)?;
+    Ok(content.map(|content| content.bytes).into())
 }
 
 pub(super) fn value(
     context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<Bytes>, CommandError> {
-    Ok(read_text(context, key)?.map(|content| content.bytes))
+    Ok(read_string(context, key)?.map(|content| content.bytes))
 }
 
 pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -140,7 +144,7 @@ pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     let options = SetOptions::parse("getex", options)?;
     let key = context.key(name)?;
 
-    let Some(content) = read_text(context, &key)? else { return Ok(Reply::Null) };
+    let Some(content) = read_string(context, &key)? else { return Ok(Reply::Null) };
     match options.expiry {
         ExpiryOption::At(unit, time) => {
             let expire_time = ExpireTime::parse_positive("getex", unit, time, context.now_ms())?;
@@ -186,13 +190,10 @@ pub(super) fn msetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 pub(super) fn strlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
-    let Some(content) = context.view.get(&key, Projection::Header)? else {
-        return Ok(Reply::Integer(0));
-    };
 
-    // The text of a paged hash is not stored, so it must be built.
-    if CollectionKind::of(content.media_type.as_ref()).is_some() {
-        return Ok(Reply::count(value(context, &key)?.map_or(0, |bytes| bytes.len())));
+    match read_type(context, &key)? {
+        None => Ok(Reply::Integer(0)),
+        Some("string") => Ok(context.view.value_len(&key)?.unwrap_or(0).into()),
+        Some(_) => Err(WRONG_TYPE),
     }
-    Ok(context.view.value_len(&key)?.unwrap_or(0).into())
 }

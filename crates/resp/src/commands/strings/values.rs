@@ -10,13 +10,12 @@ use crate::{
     handler::command::CommandContext,
 };
 
-/// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash, which [`read_text`]
-/// accepts.
+/// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash.
 pub(crate) fn read_string(
     context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<TransactionValue>, CommandError> {
-    match context.view.get(key, Projection::Full)? {
+    match context.view.get_live(key, Projection::Full)? {
         Some(content) if type_name(&content) != "string" => Err(WRONG_TYPE),
         content => Ok(content),
     }
@@ -37,13 +36,13 @@ pub(crate) fn edited_string(previous: &TransactionValue, bytes: Vec<u8>) -> Tran
     TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl }
 }
 
-/// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, for a
-/// hash with field TTLs, and for a hash whose text would exceed `max_value_bytes`.
+/// Reads a string, or the JSON text of a hash, for `GET`. Fails with `WRONGTYPE` for any other type,
+/// for a hash with field TTLs, and for a hash whose text would exceed `max_value_bytes`.
 pub(super) fn read_text(
     context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<TransactionValue>, CommandError> {
-    let Some(content) = context.view.get(key, Projection::Full)? else { return Ok(None) };
+    let Some(content) = context.view.get_live(key, Projection::Full)? else { return Ok(None) };
 
     match CollectionKind::of(content.media_type.as_ref()) {
         None => Ok(Some(content)),

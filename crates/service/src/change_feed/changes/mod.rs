@@ -166,11 +166,11 @@ impl Watcher {
             read_page(&*self.service.store, &scan, consistency).await?;
         // Converting large hashes to JSON objects can cut the page short. `shortened_after` is then
         // the last key that it still covers.
-        let shortened_after =
+        let assembled =
             self.service.assemble_documents(&mut listed.entries, projection, consistency).await?;
 
         page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
-        page.next.known = match shortened_after.or(listed.next) {
+        page.next.known = match assembled.shortened_after.or(listed.next) {
             Some(last_listed) => KnownKeys::UpTo(last_listed),
             None => KnownKeys::All,
         };

@@ -150,6 +150,14 @@ impl Collection {
         self.expiry().expired_ranks(view)
     }
 
+    /// Returns whether the hash counts as missing. This does not confirm the expiry.
+    pub(crate) fn has_only_expired_fields(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        self.expiry().has_only_expired_fields(view)
+    }
+
     /// Returns when the next of the existing fields expires.
     pub fn next_field_expiry(
         &self,
@@ -179,34 +187,49 @@ impl Collection {
     /// includes the expired fields that have not been reclaimed, so that it depends only on the
     /// revision.
     pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
-        let size = self
-            .elements
-            .body()
-            .document_bytes()
-            .ok_or_else(|| self.elements.inconsistency(view))?;
-        let size = usize::try_from(size).unwrap_or(usize::MAX);
-        if view.check_value_size(size).is_err() {
-            return Ok(None);
-        }
+        self.document_without(view, 0..0)
+    }
 
+    /// Like [`Self::document`], but omits a range of ranks. The size limit applies to all fields.
+    pub(in crate::collections) fn document_without(
+        &self,
+        view: &mut TransactionView,
+        omitted: Range<u64>,
+    ) -> Result<Option<Bytes>, ViewError> {
+        let Some(size) = self.document_size(view)? else { return Ok(None) };
         let reservation = view.reserve(size)?;
         let mut json = Vec::with_capacity(size);
-        self.visit_all(view, |element| {
-            // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
-            for (text, separator) in element.fields().zip(*b",:") {
-                json.push(if json.is_empty() { b'{' } else { separator });
-                write_json_string(&text, &mut json);
-            }
 
-            // Stop at the reserved size, which only an inconsistent tree can exceed.
-            json.len() < size
-        })?;
-        json.push(b'}');
+        for ranks in [0..omitted.start, omitted.end..self.len()] {
+            self.visit(view, ranks, false, |_, element| {
+                // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
+                for (text, separator) in element.fields().zip(*b",:") {
+                    json.push(if json.is_empty() { b'{' } else { separator });
+                    write_json_string(&text, &mut json);
+                }
 
-        if json.len() != size {
+                // Stop at the reserved size, which only an inconsistent tree can exceed.
+                Ok::<_, ViewError>(json.len() < size)
+            })?;
+        }
+        json.extend_from_slice(if json.is_empty() { b"{}" } else { b"}" });
+
+        let is_consistent = if omitted.is_empty() { json.len() == size } else { json.len() < size };
+        if !is_consistent {
             return Err(self.elements.inconsistency(view));
         }
         Ok(Some(reservation.attach(json.into())))
+    }
+
+    /// Returns the size of [`Self::document`], or `None` if it exceeds `max_value_bytes`.
+    pub(in crate::collections) fn document_size(
+        &self,
+        view: &TransactionView,
+    ) -> Result<Option<usize>, ViewError> {
+        let size = self.elements.body().document_bytes();
+        let size = size.ok_or_else(|| self.elements.inconsistency(view))?;
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
+        Ok(view.check_value_size(size).is_ok().then_some(size))
     }
 
     /// Call this before reading `field` from each of the keys, which the view should already have.

@@ -70,10 +70,24 @@ impl Collection {
         let Some(value) = view.get(&key, Projection::Full)? else {
             return Ok(Self::empty(key, kind, None));
         };
-        if CollectionKind::of(value.media_type.as_ref()) != Some(kind) {
-            return Err(ViewError::WrongType);
-        }
 
+        match CollectionKind::of(value.media_type.as_ref()) {
+            Some(stored) if stored == kind => Self::of_head(view, key, kind, &value),
+            Some(CollectionKind::Hash) if view.is_expired_hash(&key)? => {
+                Ok(Self::empty(key, kind, None))
+            }
+            _ => Err(ViewError::WrongType),
+        }
+    }
+
+    /// Opens the collection whose head the caller has read from the view.
+    #[inline]
+    pub(crate) fn of_head(
+        view: &mut TransactionView,
+        key: Key,
+        kind: CollectionKind,
+        value: &TransactionValue,
+    ) -> Result<Self, ViewError> {
         let head = decode_head(view, &key, kind, &value.bytes)?;
         Ok(Self::with_head(key, kind, head, value.ttl))
     }

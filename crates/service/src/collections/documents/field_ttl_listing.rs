@@ -1,15 +1,12 @@
 //! Lists a hash for a client that wants to see field TTLs, which a document cannot show. A hash in
 //! which a field has a TTL is listed as its head. Any other hash is listed as its document.
 
-use std::sync::Arc;
+use kvstore_types::{CollectionKind, Consistency, Entry, Projection};
 
-use kvstore_types::{CollectionKind, Consistency, Entry, Key, Projection};
-
-use super::{decode_hash_head, read_document};
+use super::{VisibleEntry, decode_hash_head, listing::FieldTtlListing, live_read::LiveRead};
 use crate::{
-    Caller, Service, ServiceError, TransactionView, ViewError,
-    collections::{collection::Collection, head::HeadBody},
-    limits::UNLIMITED_RETRIES,
+    Service, ServiceError,
+    collections::head::{HeadBody, expiry::HeadExpiry},
 };
 
 /// What a head shows about the TTLs of its fields.
@@ -22,62 +19,37 @@ enum TtlPresence {
 }
 
 impl Service {
-    /// Returns the entry to list for a hash, or `None` if its key no longer exists. A head is
-    /// returned with its value, whatever the projection.
+    /// Returns the entry to list for a hash, or `None` if it no longer exists. A head is returned
+    /// with its value, whatever the projection.
     pub(super) async fn document_unless_field_ttls(
         &self,
         listed: Entry,
         projection: Projection,
         consistency: Consistency,
-    ) -> Result<Option<Entry>, ServiceError> {
-        match projection {
-            Projection::Header => self.header_unless_field_ttls(&listed.key, consistency).await,
-            Projection::Full => self.value_unless_field_ttls(listed, consistency).await,
-        }
-    }
-
-    async fn header_unless_field_ttls(
-        &self,
-        key: &Key,
-        consistency: Consistency,
-    ) -> Result<Option<Entry>, ServiceError> {
+    ) -> Result<Option<VisibleEntry>, ServiceError> {
         // The decision needs the head's value, which a listing of headers does not include.
-        let Some(head) = self.store.read(key, Projection::Full, consistency).await? else {
-            return Ok(None);
+        let Some(head) = self.with_value(listed, consistency).await? else { return Ok(None) };
+        let key = head.key.clone();
+        let read = LiveRead { key, projection, form: FieldTtlListing::Head, consistency };
+        if self.head_expiry(&head) != HeadExpiry::NoField {
+            return self.read_live(head, read).await;
+        }
+
+        let entry = match (TtlPresence::of(&head), projection) {
+            (TtlPresence::Absent, Projection::Header) => Some(self.without_value(head)),
+            (TtlPresence::Absent, Projection::Full) => {
+                self.document_if_unchanged(head, projection, consistency).await?
+            }
+            // A listing of headers does not read the tree, so it assumes that a TTL exists.
+            (TtlPresence::Present, _) | (TtlPresence::Possible, Projection::Header) => Some(head),
+            (TtlPresence::Possible, Projection::Full) => None,
         };
 
-        match TtlPresence::of(&head) {
-            TtlPresence::Absent => Ok(Some(self.without_value(head))),
-            // A listing of headers does not read the tree, so it assumes that a TTL exists.
-            TtlPresence::Present | TtlPresence::Possible => Ok(Some(head)),
-        }
-    }
-
-    async fn value_unless_field_ttls(
-        &self,
-        head: Entry,
-        consistency: Consistency,
-    ) -> Result<Option<Entry>, ServiceError> {
-        let key = head.key.clone();
-        let field_ttls = TtlPresence::of(&head);
-        if field_ttls == TtlPresence::Present {
-            return Ok(Some(head));
-        }
-        if field_ttls == TtlPresence::Absent
-            && let Some(document) =
-                self.document_if_unchanged(head, Projection::Full, consistency).await?
-        {
-            return Ok(Some(document));
-        }
-
         // Either the tree has to be checked for TTLs, or the hash has changed since it was listed.
-        let caller = Arc::clone(Caller::unrestricted());
-        let keys = vec![key.clone()];
-        let read = self.read_snapshot(caller, keys, UNLIMITED_RETRIES, move |view| {
-            read_document_unless_field_ttls(view, &key)
-        });
-        // The outer error comes from `read_snapshot`, and the inner error from the closure.
-        Ok(read.await??)
+        match entry {
+            Some(entry) => Ok(Some(VisibleEntry::complete(entry))),
+            None => self.read_current(read).await,
+        }
     }
 }
 
@@ -94,18 +66,4 @@ impl TtlPresence {
             _ => Self::Present,
         }
     }
-}
-
-/// Returns the head of a hash in which a field has a TTL, and the document of any other hash.
-fn read_document_unless_field_ttls(
-    view: &mut TransactionView,
-    key: &Key,
-) -> Result<Option<Entry>, ViewError> {
-    let has_deadlines = match Collection::open(view, key.clone(), CollectionKind::Hash) {
-        Ok(hash) => hash.expiry().has_deadlines(view)?,
-        Err(ViewError::WrongType) => false,
-        Err(error) => return Err(error),
-    };
-
-    if has_deadlines { Ok(view.stored_entry(key).cloned()) } else { read_document(view, key) }
 }

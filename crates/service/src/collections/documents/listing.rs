@@ -9,22 +9,33 @@ use bytes::Bytes;
 use kvstore_storage::RejectionReason;
 use kvstore_types::{Consistency, Entry, Key, Projection, limits::PAGE_BYTES_MAX};
 
-use super::{cannot_be_assembled, is_hash_head};
-use crate::{Service, ServiceError, limits::DOCUMENT_PAGE_MS_MAX};
+use super::{VisibleEntry, cannot_be_assembled, is_hash_head};
+use crate::{
+    Service, ServiceError, collections::head::expiry::HeadExpiry, limits::DOCUMENT_PAGE_MS_MAX,
+};
 
 /// The form in which a listing returns a hash that has field TTLs.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FieldTtlListing {
     Object,
     /// The entry has the hash's head as its value, whatever the projection.
     Head,
 }
 
+/// What assembling its hashes has done to a page.
+#[derive(Default)]
+pub(crate) struct AssembledListing {
+    /// The last key that the page still covers, if it has become too large or too slow.
+    pub(crate) shortened_after: Option<Key>,
+    /// Whether the page lacks a field or a whole hash that is stored but has expired.
+    pub(crate) omits_fields: bool,
+}
+
 /// The result of assembling one hash of a listing.
 enum ListedHash {
     /// The entry to list. It is the head if the hash cannot be assembled.
-    Entry(Entry),
-    /// The hash has been deleted since it was listed.
+    Entry(VisibleEntry),
+    /// All fields have expired, or the hash has been deleted since it was listed.
     Deleted,
     /// The page ends before the hash, so that the next page can try again.
     Postponed,
@@ -32,13 +43,13 @@ enum ListedHash {
 
 impl Service {
     /// Replaces the heads of paged hashes in a listing. If that makes the page too large or too
-    /// slow, this shortens it and returns the last key that it still covers.
+    /// slow, this shortens it.
     pub(crate) async fn assemble_documents(
         &self,
         entries: &mut Vec<Entry>,
         projection: Projection,
         consistency: Consistency,
-    ) -> Result<Option<Key>, ServiceError> {
+    ) -> Result<AssembledListing, ServiceError> {
         self.assemble_hashes(entries, projection, consistency, FieldTtlListing::Object).await
     }
 
@@ -49,20 +60,21 @@ impl Service {
         projection: Projection,
         consistency: Consistency,
         form: FieldTtlListing,
-    ) -> Result<Option<Key>, ServiceError> {
+    ) -> Result<AssembledListing, ServiceError> {
         if !entries.iter().any(is_hash_head) {
-            return Ok(None);
+            return Ok(AssembledListing::default());
         }
 
         let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
         let mut bytes = 0;
         let mut last_key = None;
+        let mut omits_fields = false;
 
         for entry in std::mem::take(entries) {
             // A page always covers its first key, so that a listing makes progress.
             let may_end_page = last_key.is_some();
             if may_end_page && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
-                return Ok(last_key);
+                return Ok(AssembledListing { shortened_after: last_key, omits_fields });
             }
 
             let key = entry.key.clone();
@@ -70,20 +82,23 @@ impl Service {
                 Box::pin(self.assemble_listed(entry, projection, consistency, form, may_end_page))
                     .await?
             } else {
-                ListedHash::Entry(entry)
+                ListedHash::Entry(VisibleEntry::complete(entry))
             };
 
             match listed {
-                ListedHash::Entry(entry) => {
-                    bytes += entry.value.as_ref().map_or(0, Bytes::len);
-                    entries.push(entry);
+                ListedHash::Entry(visible) => {
+                    bytes += visible.entry.value.as_ref().map_or(0, Bytes::len);
+                    omits_fields |= visible.omits_fields;
+                    entries.push(visible.entry);
                 }
-                ListedHash::Deleted => {}
-                ListedHash::Postponed => return Ok(last_key),
+                ListedHash::Deleted => omits_fields = true,
+                ListedHash::Postponed => {
+                    return Ok(AssembledListing { shortened_after: last_key, omits_fields });
+                }
             }
             last_key = Some(key);
         }
-        Ok(None)
+        Ok(AssembledListing { shortened_after: None, omits_fields })
     }
 
     /// Assembles one hash of a listing, and decides how the listing continues if that fails.
@@ -109,14 +124,17 @@ impl Service {
             Err(error) => error,
         };
 
-        if cannot_be_assembled(&error) {
-            return Ok(ListedHash::Entry(head));
+        // An inline head would show its expired fields.
+        let is_listable =
+            !matches!(self.head_expiry(&head), HeadExpiry::SomeFields | HeadExpiry::AllFields);
+        if is_listable && cannot_be_assembled(&error) {
+            return Ok(ListedHash::Entry(VisibleEntry::complete(head)));
         }
         if may_end_page && error.is_retryable() {
             return Ok(ListedHash::Postponed);
         }
         if self.may_never_fit(&head, &error) {
-            return Ok(ListedHash::Entry(head));
+            return Ok(ListedHash::Entry(VisibleEntry::complete(head)));
         }
         Err(error)
     }

@@ -12,10 +12,14 @@
 //! This file assembles one hash. If its head has changed in the meantime, the hash's current state
 //! is read from a snapshot, and the result is `None` if the key no longer exists. `listing.rs` and
 //! `change_feed.rs` assemble the hashes of a whole page.
+//!
+//! Reads omit the fields that have expired (`live_read.rs`). Only the change feed keeps them, because
+//! it reports what each write has stored.
 
 pub(super) mod change_feed;
 mod field_ttl_listing;
 pub(super) mod listing;
+mod live_read;
 
 use std::sync::Arc;
 
@@ -23,15 +27,29 @@ use bytes::Bytes;
 use kvstore_storage::RejectionReason;
 use kvstore_types::{CollectionKind, Consistency, Entry, Header, Key, MediaType, Projection};
 
+use self::{listing::FieldTtlListing, live_read::LiveRead};
 use super::{
     collection::Collection,
     element::write_json_string,
-    head::{CollectionHead, HeadBody},
+    head::{CollectionHead, HeadBody, expiry::HeadExpiry},
 };
 use crate::{
     Caller, Service, ServiceError, TransactionView, ViewError,
     limits::{DOCUMENT_ATTEMPTS_MAX, UNLIMITED_RETRIES},
 };
+
+/// An entry as a client sees it.
+pub(crate) struct VisibleEntry {
+    pub(crate) entry: Entry,
+    /// Whether the entry is a hash that lacks some stored fields, because they have expired.
+    pub(crate) omits_fields: bool,
+}
+
+impl VisibleEntry {
+    pub(crate) const fn complete(entry: Entry) -> Self {
+        Self { entry, omits_fields: false }
+    }
+}
 
 /// Returns whether an entry is the inline or paged head of a hash.
 #[inline]
@@ -48,32 +66,117 @@ fn cannot_be_assembled(error: &ServiceError) -> bool {
 }
 
 impl Service {
-    /// Returns the document of `head`, or the key's current entry if the hash has changed.
+    /// Returns the document of `head` without its expired fields, or the key's current entry if the
+    /// hash has changed. Returns `None` if no field remains.
     pub(crate) async fn document_of(
         &self,
         head: Entry,
         projection: Projection,
         consistency: Consistency,
-    ) -> Result<Option<Entry>, ServiceError> {
+    ) -> Result<Option<VisibleEntry>, ServiceError> {
+        // Even a header needs the stored value, because the head records the document's size.
+        let Some(head) = self.with_value(head, consistency).await? else { return Ok(None) };
         let key = head.key.clone();
-        if let Some(entry) = self.document_if_unchanged(head, projection, consistency).await? {
-            return Ok(Some(entry));
+        let read = LiveRead { key, projection, form: FieldTtlListing::Object, consistency };
+
+        if self.head_expiry(&head) != HeadExpiry::NoField {
+            return self.read_live(head, read).await;
+        }
+        if projection == Projection::Header {
+            return Ok(Some(VisibleEntry::complete(self.without_value(head))));
         }
 
-        self.current_document(&key, projection, consistency, UNLIMITED_RETRIES).await
+        match self.document_if_unchanged(head, projection, consistency).await? {
+            Some(entry) => Ok(Some(VisibleEntry::complete(entry))),
+            None => self.read_current(read).await,
+        }
+    }
+
+    /// Like [`Self::document_if_unchanged`] for a head with its value, but omits the expired fields.
+    /// It never writes, so it does not confirm their expiry.
+    pub(crate) async fn live_document_if_unchanged(
+        &self,
+        head: Entry,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, ServiceError> {
+        if self.head_expiry(&head) == HeadExpiry::NoField {
+            return self.document_if_unchanged(head, Projection::Full, consistency).await;
+        }
+
+        let read = LiveRead {
+            key: head.key.clone(),
+            projection: Projection::Full,
+            form: FieldTtlListing::Object,
+            consistency: Consistency::Stale,
+        };
+        let empty = as_document(Entry { value: Some("{}".into()), ..head.clone() }, 2);
+        let visible = self.read_parts_of(head, move |view| read.run(view)).await?;
+        Ok(visible.map(|visible| visible.map_or(empty, |visible| visible.entry)))
+    }
+
+    /// Returns the key's current entry if `entry` was read without its value.
+    pub(super) async fn with_value(
+        &self,
+        entry: Entry,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, ServiceError> {
+        if entry.value.is_some() {
+            return Ok(Some(entry));
+        }
+        Ok(self.store.read(&entry.key, Projection::Full, consistency).await?)
+    }
+
+    pub(super) fn head_expiry(&self, head: &Entry) -> HeadExpiry {
+        let Some(bytes) = &head.value else { return HeadExpiry::NoField };
+        // On PostgreSQL, the node's estimate of the store clock can be behind the latest write.
+        let now = self.store_clock().max(head.header.updated_at);
+        HeadExpiry::of(head.media_type.as_ref(), bytes, now)
+    }
+
+    /// Runs `read` on `head`, or on the current state if the hash has changed or if the expiry of a
+    /// field must be confirmed.
+    async fn read_live(
+        &self,
+        head: Entry,
+        read: LiveRead,
+    ) -> Result<Option<VisibleEntry>, ServiceError> {
+        let first_read = read.clone();
+        match self.read_parts_of(head, move |view| first_read.run(view)).await? {
+            Some(visible) => Ok(visible),
+            None => self.read_current(read).await,
+        }
+    }
+
+    async fn read_current(&self, read: LiveRead) -> Result<Option<VisibleEntry>, ServiceError> {
+        let caller = Arc::clone(Caller::unrestricted());
+        let keys = vec![read.key.clone()];
+        let read = self.read_snapshot(caller, keys, UNLIMITED_RETRIES, move |view| read.run(view));
+        // The outer error comes from `read_snapshot`, and the inner error from the closure.
+        Ok(read.await??)
     }
 
     /// Returns the current entry of a hash that keeps changing. Without snapshots, it gives up
     /// after a few conflicts, so that it cannot delay a watcher's other changes for long. It also
     /// returns `None` after any error.
     async fn latest_document(&self, key: &Key, projection: Projection) -> Option<Entry> {
+        if projection == Projection::Header {
+            // Even a header needs the stored value, because the head records the document's size.
+            let entry = self.store.read(key, Projection::Full, Consistency::Linearizable).await;
+            return Some(self.without_value(entry.ok()??));
+        }
+
+        let caller = Arc::clone(Caller::unrestricted());
+        let keys = vec![key.clone()];
+        let key = key.clone();
         let retries = DOCUMENT_ATTEMPTS_MAX as u32;
-        self.current_document(key, projection, Consistency::Linearizable, retries).await.ok()?
+        let read = self.read_snapshot(caller, keys, retries, move |view| read_document(view, &key));
+        read.await.ok()?.ok()?
     }
 
     /// Replaces a head with the document at the same revision, unless the hash cannot be assembled.
-    /// Returns `None` if the hash has changed since the head was read.
-    pub(crate) async fn document_if_unchanged(
+    /// The document includes any expired fields. Returns `None` if the hash has changed since the
+    /// head was read.
+    async fn document_if_unchanged(
         &self,
         mut head: Entry,
         projection: Projection,
@@ -125,27 +228,6 @@ impl Service {
 
         let is_usable = elements.len() > 0 && json.len() <= self.limits().value_bytes_max;
         is_usable.then(|| json.into())
-    }
-
-    async fn current_document(
-        &self,
-        key: &Key,
-        projection: Projection,
-        consistency: Consistency,
-        retries: u32,
-    ) -> Result<Option<Entry>, ServiceError> {
-        if projection == Projection::Header {
-            // Even a header needs the stored value, because the head records the document's size.
-            let entry = self.store.read(key, Projection::Full, consistency).await?;
-            return Ok(entry.map(|entry| self.without_value(entry)));
-        }
-
-        let caller = Arc::clone(Caller::unrestricted());
-        let keys = vec![key.clone()];
-        let key = key.clone();
-        let read = self.read_snapshot(caller, keys, retries, move |view| read_document(view, &key));
-        // The outer error comes from `read_snapshot`, and the inner error from the closure.
-        Ok(read.await??)
     }
 
     /// Removes an entry's value. A hash gets the size and the media type of its JSON object.

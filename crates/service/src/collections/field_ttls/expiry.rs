@@ -42,12 +42,20 @@ impl<'a> ExpiryLookup<'a> {
         &self,
         view: &mut TransactionView,
     ) -> Result<Range<u64>, ViewError> {
-        let expired = self.ranks_until(view, view.now())?;
+        let expired = self.unconfirmed_ranks(view)?;
         if !expired.is_empty() {
             let last_expired = self.fields.cell_at(view, expired.end - 1)?;
             self.confirm_expiry(view, last_expired.sort_key())?;
         }
         Ok(expired)
+    }
+
+    /// Like [`Self::expired_ranks`], for a stale read or a caller that changes the hash anyway.
+    pub(in crate::collections) fn unconfirmed_ranks(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Range<u64>, ViewError> {
+        self.ranks_until(view, view.now())
     }
 
     /// Returns the ranks of the expired fields that may be deleted, before and after the retained
@@ -158,12 +166,19 @@ impl<'a> ExpiryLookup<'a> {
         view.fence_earlier_writes(self.fields.key())
     }
 
-    /// Returns whether any stored field has a deadline, even if it has passed.
-    pub(in crate::collections) fn has_deadlines(
+    /// Returns whether any field has a deadline that must be kept, because it is in the future or
+    /// the field is retained.
+    pub(in crate::collections) fn has_lasting_deadlines(
         &self,
         view: &mut TransactionView,
     ) -> Result<bool, ViewError> {
-        Ok(self.reminder.is_used() && self.earliest_deadline(view)?.is_some())
+        if !self.reminder.is_used() {
+            return Ok(false);
+        }
+
+        let first_expiring = self.fields.rank_of(view, FIRST_EXPIRING_KEY)?;
+        let deletable = self.deletable_ranks(view, view.confirmed_time())?;
+        Ok(first_expiring + rank_count(&deletable) < self.fields.len())
     }
 
     /// Returns the earliest deadline of any stored field, even if it has passed.

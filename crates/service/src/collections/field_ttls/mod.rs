@@ -15,7 +15,7 @@
 //! 2. The command saves the hash. Unless an earlier reminder exists, [`reminders`] writes one that
 //!    is due no later than the deadline.
 //! 3. The deadline passes. The field is still stored, but [`expiry`] makes every command treat it
-//!    as missing.
+//!    as missing, and HTTP reads omit it (`documents/live_read.rs`).
 //! 4. The background task in [`reclamation`](super::reclamation) lists the due reminders
 //!    (`reclamation/round.rs`).
 //! 5. One transaction for each reminder deletes the hash's expired fields and the reminder, and

@@ -28,6 +28,7 @@
 pub(super) mod client_heads;
 mod decode;
 pub(super) mod encode;
+pub(super) mod expiry;
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, MediaType};

@@ -1,6 +1,6 @@
 //! Collects the elements of one page as a JSON array, for an HTTP response.
 
-use kvstore_types::CollectionKind;
+use kvstore_types::{CollectionKind, Timestamp};
 
 use super::request::ElementsQuery;
 use crate::{
@@ -13,15 +13,18 @@ pub(super) struct PageContents {
     pub(super) json: Vec<u8>,
     /// The last element, if it is too large to be converted at once.
     pub(super) large_element: Option<Box<Element>>,
+    /// The number of elements that the page has passed, including expired fields.
     pub(super) element_count: u64,
     pub(super) last_sort_key: u128,
     kind: CollectionKind,
     /// Whether the deadlines of a hash's fields are left out.
     omits_deadlines: bool,
+    /// The time by which fields have expired, if this is a hash with field TTLs.
+    now: Option<Timestamp>,
 }
 
 impl PageContents {
-    pub(super) fn new(collection: &Collection, query: &ElementsQuery) -> Self {
+    pub(super) fn new(collection: &Collection, query: &ElementsQuery, now: Timestamp) -> Self {
         Self {
             json: vec![b'['],
             large_element: None,
@@ -29,6 +32,7 @@ impl PageContents {
             last_sort_key: 0,
             kind: collection.elements().kind(),
             omits_deadlines: collection.uses_field_ttls() && !query.with_field_ttls,
+            now: collection.uses_field_ttls().then_some(now),
         }
     }
 
@@ -37,12 +41,16 @@ impl PageContents {
     }
 
     pub(super) fn push(&mut self, mut element: Element) {
+        self.element_count += 1;
+        self.last_sort_key = element.sort_key;
+        if self.now.is_some_and(|now| element.has_expired(now)) {
+            return;
+        }
+
         let has_elements = self.json.len() > "[".len();
         if has_elements {
             self.json.push(b',');
         }
-        self.element_count += 1;
-        self.last_sort_key = element.sort_key;
 
         // A field's deadline is part of its sort key, so clearing the sort key hides the deadline.
         if self.omits_deadlines {

@@ -80,6 +80,15 @@ pub(super) fn read_elements_page(
     };
 
     let collection = Collection::open(view, key.clone(), kind)?;
+    // Positions count the expired fields, and must stay usable if a part of the tree is corrupt.
+    let length = match cursor {
+        ElementCursor::Position(_) => collection.len(),
+        _ => collection.field_count(view)?,
+    };
+    if length == 0 && kind == CollectionKind::Hash {
+        return Ok(ElementsOutcome::NotFound);
+    }
+
     let reader = PageReader::new(&collection, query);
     if reader.is_for_another_tree(cursor) {
         return Ok(ElementsOutcome::BadCursor);
@@ -91,7 +100,7 @@ pub(super) fn read_elements_page(
         revision: stored_revision(view, key)?,
         groups_cursor: collection.has_had_groups().then(|| GroupCursor::START.to_string()),
         groups: Vec::new(),
-        length: collection.len(),
+        length,
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         json: contents.json.into(),
         large_element: contents.large_element,

@@ -139,7 +139,7 @@ impl<'a> PageReader<'a> {
         let (elements, mut next) =
             fields.paged(view, *head).scan(cursor, self.query.limit.max(1))?;
 
-        let mut page = PageContents::new(self.collection, self.query);
+        let mut page = PageContents::new(self.collection, self.query, view.now());
         for element in elements {
             if !page.has_room() {
                 // The next page starts at the first element that did not fit.
@@ -170,7 +170,7 @@ impl<'a> PageReader<'a> {
         let end = self.collection.len().min(start.saturating_add(limit as u64));
         let ranks = self.positions.to_ranks(view, start..end)?;
 
-        let mut page = PageContents::new(self.collection, self.query);
+        let mut page = PageContents::new(self.collection, self.query, view.now());
         self.collection.visit(view, ranks, self.query.reverse, |_, element| {
             page.push(element);
             Ok::<_, ViewError>(page.has_room())

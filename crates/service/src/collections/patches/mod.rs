@@ -4,7 +4,10 @@
 //! 2. `merge_into_hashes` computes the patch, and writes the result if the hash is unchanged.
 //! 3. If an entry has changed in between, the steps are repeated until the `lock_wait` time limit
 //!    has passed.
+//!
+//! `expired_hashes.rs` wraps these steps, and hides the hashes whose fields have all expired.
 
+mod expired_hashes;
 mod forwarded_merges;
 mod merge_attempt;
 mod merged_batch;
@@ -14,7 +17,7 @@ use std::{sync::Arc, time::Instant};
 
 use kvstore_storage::{RejectionReason, SpaceClass};
 use kvstore_types::{
-    Applied, CollectionKind, Consistency, Entry, PatchError, Projection, Value, WriteBatch,
+    Applied, CollectionKind, Consistency, Entry, FailedPatch, PatchError, Value, WriteBatch,
 };
 
 use self::merge_attempt::{LockScope, MergeAttempt};
@@ -23,11 +26,11 @@ use crate::{Service, ServiceError, Session, service::BatchWriteOutcome};
 
 impl Session<'_> {
     /// Writes a batch that may contain patches.
-    pub(crate) async fn write_with_patches(
+    async fn write_with_patches(
         &self,
         batch: &Arc<WriteBatch>,
+        class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        let class = self.caller.space_class(batch);
         let mut outcome = self.write(batch, class).await?;
         if needs_merge(&outcome) {
             outcome = Box::pin(self.finish_merges(batch, class, outcome)).await?;
@@ -37,6 +40,15 @@ impl Session<'_> {
             && has_hash_head(applied)
         {
             Box::pin(self.assemble_patched(batch, applied)).await;
+
+            // A new TTL does not save a hash whose fields have all expired, so a batch that has
+            // changed nothing else has had no effect.
+            if let ([_], [(index, document)]) = (batch.items(), applied.values.as_slice())
+                && document.bytes == "{}"
+            {
+                let conflict = FailedPatch { index: *index, reason: PatchError::Absent };
+                return Ok(BatchWriteOutcome::PatchConflict(vec![conflict]));
+            }
         }
         Ok(outcome)
     }
@@ -89,9 +101,8 @@ impl Service {
 
             let head = Entry::new(item.key.clone(), *header, value.clone());
             if is_hash_head(&head)
-                && let Ok(Some(entry)) = self
-                    .document_if_unchanged(head, Projection::Full, Consistency::Linearizable)
-                    .await
+                && let Ok(Some(entry)) =
+                    self.live_document_if_unchanged(head, Consistency::Linearizable).await
                 && let Ok(document) = Value::new(entry.value.unwrap_or_default(), entry.media_type)
             {
                 *header = entry.header;

@@ -51,13 +51,13 @@ pub(super) fn patch_hash(
     patch: &Patch,
 ) -> Result<PatchOutcome, ViewError> {
     let hash = Collection::open(view, key, CollectionKind::Hash)?;
-    if hash.expiry().has_only_deletable_fields(view)? {
+    if hash.has_only_expired_fields(view)? {
         // A hash whose fields have all expired counts as missing, so that new fields do not inherit
-        // the key's TTL. HTTP shows a hash with retained fields, so that one can be patched.
+        // the key's TTL.
         return Ok(PatchOutcome::Rejected(PatchError::Absent));
     }
 
-    let Some(current) = hash.document(view)? else {
+    let Some(current) = live_document(view, &hash)? else {
         let fields = hash.elements();
         let bytes = fields.body().document_bytes().ok_or_else(|| fields.corruption())?;
         return Ok(PatchOutcome::Rejected(PatchError::TooLarge { bytes: bytes as usize }));
@@ -73,7 +73,7 @@ pub(super) fn patch_hash(
     };
 
     let Some(fields) = string_fields(patch) else {
-        let has_field_ttls = hash.expiry().has_deadlines(view)?;
+        let has_field_ttls = hash.expiry().has_lasting_deadlines(view)?;
         return Ok(PatchOutcome::Patched(PatchedHash { document, paged: None, has_field_ttls }));
     };
 
@@ -101,7 +101,7 @@ fn patch_fields(
         SavedForm::Document(json) => PatchedHash::of_document(json_value(json)?),
         SavedForm::Head(head) => {
             // A field that has lost its TTL has moved, so the patched object has another order.
-            let reordered = if used_field_ttls { hash.document(view)? } else { None };
+            let reordered = if used_field_ttls { live_document(view, &hash)? } else { None };
             let head = Value::new(head, Some(CollectionKind::Hash.media_type()))
                 .map_err(|_| ServiceError::unexpected_outcome())?;
             let document = match reordered {
@@ -111,11 +111,20 @@ fn patch_fields(
 
             PatchedHash {
                 document,
-                has_field_ttls: hash.expiry().has_deadlines(view)?,
+                has_field_ttls: hash.expiry().has_lasting_deadlines(view)?,
                 paged: Some(PagedWrites { head, parts: view.part_writes() }),
             }
         }
     })
+}
+
+/// The patch changes the hash, which confirms the expiry of the omitted fields.
+fn live_document(
+    view: &mut TransactionView,
+    hash: &Collection,
+) -> Result<Option<Bytes>, ViewError> {
+    let expired = hash.expiry().unconfirmed_ranks(view)?;
+    hash.document_without(view, expired)
 }
 
 fn json_value(json: Bytes) -> Result<Value, ServiceError> {

@@ -12,14 +12,18 @@ mod pace;
 pub(super) mod round;
 mod transaction;
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use kvstore_storage::{ConfirmedTime, job_health};
+use kvstore_types::{Consistency, RangeQuery};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::round::{EXPIRED_FIELDS, reclaimed_fields};
-use super::field_ttls::new_deadlines::take_passed_deadline;
+use super::{
+    element::deadline::FieldDeadline, field_ttls::new_deadlines::take_passed_deadline,
+    part_keys::reminder_keys_until,
+};
 use crate::{
     Service,
     limits::{RECLAIM_BUSY_INTERVALS_MAX, RECLAIM_BUSY_WRITES_MIN, RECLAIM_INTERVAL_MS},
@@ -140,12 +144,32 @@ impl Service {
                 continue;
             }
 
+            if self.has_no_reminders().await {
+                self.jump_without_fields.store(skipped.until.as_micros(), Ordering::Relaxed);
+            }
+
             let result = self.review_skipped_reminders(skipped).await;
             job_health::record(REVIEW_JOB, &result);
             if result.is_ok() {
                 reviewed_until = Some(skipped.until);
             }
         }
+    }
+
+    /// Returns whether the clock is on probation, and may be keeping expired fields stored.
+    #[inline]
+    pub(super) fn may_retain_fields(&self) -> bool {
+        self.store.skipped_time().is_some_and(|skipped| {
+            skipped.until.as_micros() != self.jump_without_fields.load(Ordering::Relaxed)
+        })
+    }
+
+    /// Returns whether it is certain that no hash has field TTLs.
+    async fn has_no_reminders(&self) -> bool {
+        let all = reminder_keys_until(FieldDeadline::MILLIS_MAX);
+        let query = RangeQuery { limit: 1, ..RangeQuery::of(all) };
+        let read = self.store.read_range(&query, Consistency::Linearizable).await;
+        read.is_ok_and(|read| read.value.entries.is_empty() && read.value.next.is_none())
     }
 
     /// Sleeps until the next round. A round lists the reminders, which makes the embedded store

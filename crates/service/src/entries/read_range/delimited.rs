@@ -37,6 +37,8 @@ pub struct DelimitedPage {
     pub prefixes: Vec<String>,
     /// The last key that was examined, if the range may contain more keys.
     pub next: Option<Key>,
+    /// Whether expired fields of a hash were left out, so that the result must not be cached.
+    pub omits_fields: bool,
     /// The page's memory reservations, which must be held until it has been sent.
     pub reservations: Vec<Reservation>,
 }
@@ -128,10 +130,10 @@ impl Session<'_> {
         query: &RangeQuery,
     ) -> Result<DelimitedPage, ServiceError> {
         let consistency = Consistency::Linearizable;
-        let shortened_after =
+        let assembled =
             self.assemble_documents(&mut listing.entries, query.projection, consistency).await?;
 
-        if let Some(last) = &shortened_after {
+        if let Some(last) = &assembled.shortened_after {
             // A prefix equal to `last` stands for longer keys, which a reverse scan has passed.
             if query.reverse {
                 listing.prefixes.retain(|prefix| prefix.as_str() >= last.as_str());
@@ -139,7 +141,8 @@ impl Session<'_> {
                 listing.prefixes.retain(|prefix| prefix.as_str() < last.as_str());
             }
         }
-        listing.next = shortened_after.or(next);
+        listing.next = assembled.shortened_after.or(next);
+        listing.omits_fields = assembled.omits_fields;
         Ok(listing)
     }
 }

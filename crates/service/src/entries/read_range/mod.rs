@@ -21,6 +21,8 @@ use crate::{
 pub struct ReadRangeResult {
     /// The page. Its `applied` revision is reported to the client for a stale read.
     pub page: Page,
+    /// Whether expired fields of a hash were left out, so that the result must not be cached.
+    pub omits_fields: bool,
     /// The page's memory reservation, which must be held until it has been sent.
     pub reservation: Reservation,
 }
@@ -78,9 +80,9 @@ impl Session<'_> {
 
         // A large hash is stored as a head and separate fields. Assembling the fields can reach the
         // page's size or time limit, and `shortened_after` is then the last key that was covered.
-        let shortened_after =
+        let assembled =
             self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
-        page.next = shortened_after.or(page.next);
-        Ok(ReadRangeResult { page, reservation })
+        page.next = assembled.shortened_after.or(page.next);
+        Ok(ReadRangeResult { page, omits_fields: assembled.omits_fields, reservation })
     }
 }

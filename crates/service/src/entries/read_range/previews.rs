@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{
-    Consistency, Entry, Key, Projection,
+    Consistency, Entry, Key,
     limits::{PAGE_BYTES_MAX, PREVIEWED_VALUE_BYTES_LIMIT, READ_KEYS_MAX},
 };
 
@@ -83,8 +83,7 @@ impl Session<'_> {
             let full_entry = match unchanged {
                 // The fields of a large hash are stored separately, and must be assembled.
                 Some(head) if is_hash_head(&head) => {
-                    Box::pin(self.document_if_unchanged(head, Projection::Full, consistency))
-                        .await?
+                    Box::pin(self.live_document_if_unchanged(head, consistency)).await?
                 }
                 other => other,
             };

@@ -42,13 +42,13 @@ impl TransactionView {
     /// enough, because a conditional write reveals the same information without read permission.
     pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
         self.caller().check_key(permission, key)?;
-        Ok(self.read_value(key, Projection::Header, ReadDependency::Presence)?.is_some())
+        Ok(self.read_live(key, Projection::Header, ReadDependency::Presence)?.is_some())
     }
 
     /// Returns the expiry of a key that is about to be written.
     pub fn expiry_before_write(&mut self, key: &Key) -> Result<KeyExpiry, ViewError> {
         self.caller().check_key(Permission::Write, key)?;
-        match self.read_value(key, Projection::Header, ReadDependency::Revision)? {
+        match self.read_live(key, Projection::Header, ReadDependency::Revision)? {
             None => Ok(KeyExpiry::NoKey),
             Some(TransactionValue { ttl: None, .. }) => Ok(KeyExpiry::Never),
             Some(TransactionValue { ttl: Some(ttl), .. }) => Ok(KeyExpiry::Expires(ttl)),
@@ -114,8 +114,11 @@ impl TransactionView {
     }
 
     /// Deletes a key that appears to be missing, if a correction of the clock could bring it back.
+    /// That includes a stored hash whose fields have all expired.
     pub fn delete_if_hidden(&mut self, key: &Key) -> Result<(), ViewError> {
-        if self.reader.store().skipped_time().is_some() { self.delete(key) } else { Ok(()) }
+        let is_stored = self.stored_entry(key).is_some();
+        let may_return = is_stored || self.reader.store().skipped_time().is_some();
+        if may_return { self.delete(key) } else { Ok(()) }
     }
 
     /// Makes the commit rewrite a key that was read, so that every transaction that has read the key

@@ -17,6 +17,7 @@
 
 mod current;
 mod error;
+mod expired_hashes;
 mod guessed_runs;
 mod guesses;
 mod hidden_entries;

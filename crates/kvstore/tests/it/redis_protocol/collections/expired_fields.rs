@@ -66,7 +66,7 @@ fn reclaims_hashes_under_every_key(nodes: &[&ServerProcess]) {
 
         eventually("the fields are reclaimed", || reclaimed() >= before + 5 * length as u64);
         eventually("only one key remains", || {
-            wire.query("KEYS *; SELECT 1; DBSIZE; SELECT 0") == "[partly]; +OK; :0; +OK"
+            wire.query("KEYS *; DBSIZE; SELECT 1; DBSIZE; SELECT 0") == "[partly]; :1; +OK; :0; +OK"
         });
         eventually("HTTP shows the rest", || {
             get(last, "kv/partly/")["value"] == json!({"kept": "1"})
@@ -132,8 +132,10 @@ fn full_disk_does_not_stop_the_reclaiming() {
 
     eventually("the expired hashes are deleted", || wire.query("DBSIZE") == ":2");
     for length in LENGTHS {
+        // Only a response that omits no stored field has an ETag.
         eventually("the other hash has lost its expired fields", || {
-            get(&server, &format!("kv/partly{length}/"))["value"] == json!({"kept": "1"})
+            let response = server.http_get(&format!("/kv-store/v1/kv/partly{length}/"));
+            response.contains("etag:") && response.contains(r#"{"kept":"1"}"#)
         });
     }
 }
@@ -205,7 +207,9 @@ fn patch_does_not_revive_a_hash_whose_fields_have_expired(backend: Backend) {
         succeed(&mut wire, &format!("MULTI; {}; EXEC", expiring("h", length, 20)));
         eventually("the fields expire", || wire.query("HLEN h") == ":0");
 
-        let response = request(&server, "PATCH kv/h/", "", &json!({"merge": {"new": "1"}}));
-        assert!(response.contains(" 404 "), "{response}");
+        for patch in [json!({"ttl": 900}), json!({"merge": {"new": "1"}})] {
+            let response = request(&server, "PATCH kv/h/", "", &patch);
+            assert!(response.contains(" 404 "), "{response}");
+        }
     }
 }

@@ -53,6 +53,13 @@ fn check_reads(wire: &mut RespClient) {
     }
 }
 
+fn check_http_reads(server: &ServerProcess, query: &str) {
+    for path in ["kv/h2/", "kv/h300/", "kv/"] {
+        let response = server.http_get(&format!("/kv-store/v1/{path}{query}"));
+        assert!(response.contains(&element(1)) && !response.contains(&element(0)), "{response}");
+    }
+}
+
 #[test]
 fn read_only_database_serves_hashes_with_expired_fields() {
     // PostgreSQL runs as another user.
@@ -77,6 +84,7 @@ fn read_only_database_serves_hashes_with_expired_fields() {
 
     let mut wire = RespClient::connect(&server);
     check_reads(&mut wire);
+    check_http_reads(&server, "");
     for length in LENGTHS {
         let count = length - 1;
         let transaction = wire.query(&format!("MULTI; HLEN h{length}; EXISTS other; EXEC"));
@@ -107,4 +115,5 @@ fn node_without_a_quorum_serves_stale_reads_of_hashes_with_expired_fields() {
     succeed(&mut wire, "EXISTS h2; READONLY");
     cluster.kill_nodes(&[leader, other]);
     check_reads(&mut wire);
+    check_http_reads(cluster.server(follower), "?consistency=stale");
 }

@@ -1,5 +1,5 @@
 //! Generates random valid and invalid commands. It avoids only the cases in which
-//! docs/reference/redis.md says that kvstore differs from Redis: reading a hash as a string, a script
+//! docs/reference/redis.md says that kvstore differs from Redis: a `GET` of a hash, a script
 //! that fails after a write, watching a missing key, increments by fractions without an exact
 //! binary representation, and a score of -0.
 //!
@@ -21,8 +21,8 @@ use super::{
 use crate::support::resp_client::{CommandArgs, split_command};
 
 const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k \
-    %ex %v|PSETEX %k %px %v|SETNX %k %v|GETSET %s %v|GETDEL %s|GETEX %s ?%getex ?%getex|MGET %s \
-    ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %s|GETRANGE %s %i %i|SUBSTR \
+    %ex %v|PSETEX %k %px %v|SETNX %k %v|GETSET %k %v|GETDEL %k|GETEX %k ?%getex ?%getex|MGET %k \
+    ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %k|GETRANGE %k %i %i|SUBSTR \
     %s %i %i|SETRANGE %k %i %v|INCR %k|DECR %k|INCRBY %k %n|DECRBY %k %n|INCRBYFLOAT %f %x|GET \
     %f|DEL %k ?%k ?%f|UNLINK %k|EXISTS %k ?%k ?%k|TOUCH %k %k|TYPE %k|RENAME %s %s|RENAME %h \
     %h|RENAMENX %s %s|RENAMENX %s %h|COPY %s %s ?REPLACE|COPY %h %h DB %db ?replace|COPY %s %s \
