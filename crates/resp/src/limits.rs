@@ -248,6 +248,10 @@ pub(crate) const PIPELINE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that releases its clients waits for the end of a pipeline. A connection that
 /// many threads share may never be silent.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a node on PostgreSQL confirms that it has connections.
+pub(crate) const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time for which a new connection or a shutdown waits for such an announcement.
+pub(crate) const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a node confirms its subscriber counts to the other nodes.
 pub(crate) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(400);
 /// The subscribers of a node that has been silent for this long are no longer counted.

@@ -36,6 +36,7 @@ pub use admission::session::{ResourceDemand, Session, SessionPauseGuard};
 pub use admission::uploads::Upload;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
 pub use change_feed::channel::Channel;
+pub use change_feed::message_keys::Audience;
 pub use collections::{
     AppendElements, AppendExtras, AppendOutcome, AppendStage, Collection, CollectionSettings,
     Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, ElementsQuery, FieldDeadline,

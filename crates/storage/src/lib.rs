@@ -63,6 +63,7 @@ pub use store::{
         BackingStore, CacheWriteGuard, FIRST_EPOCH, Fence, FenceAgreement, FenceNode,
         FenceOperation, NodeId,
     },
+    client_presence::ClientPresence,
     cluster::{
         ClusterNode,
         forwarding::{ForwardTopic, ForwardedMerge, ForwardedRequest, WriteGate},

@@ -49,3 +49,6 @@ pub(crate) const CREATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of keys in one [`StoreKeyLock`](crate::StoreKeyLock). PostgreSQL has room for
 /// 64 locks per connection.
 pub const STORE_LOCK_KEYS_MAX: usize = 16;
+
+/// A node that has not confirmed its Redis clients for this long is assumed to have none.
+pub const PRESENCE_SECONDS: u32 = 10;

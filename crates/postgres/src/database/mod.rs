@@ -51,6 +51,7 @@
 //! multi-key read. `StoreCapabilities` reports this weaker guarantee.
 
 mod background;
+mod client_presence;
 mod config;
 mod connect;
 mod diagnostics;

@@ -7,9 +7,9 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Fence, FenceOperation, NodeId, OpenError, RejectionReason,
-    ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreState,
-    StoreStatus, long_work,
+    BackingStore, CacheWriteGuard, ClientPresence, Fence, FenceOperation, NodeId, OpenError,
+    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock,
+    StoreSnapshot, StoreState, StoreStatus, long_work,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -18,6 +18,7 @@ use kvstore_types::{
 
 use super::{
     background::BackgroundTask,
+    client_presence::PresenceRows,
     config::{PostgresConfig, Routing},
     diagnostics::{
         citus_workers::WorkerMonitor,
@@ -52,6 +53,7 @@ pub(crate) struct PostgresStore {
     revisions: Arc<RevisionSequence>,
     statistics: Arc<DatabaseStatistics>,
     fence: FenceTables,
+    presence: PresenceRows,
 
     table: Arc<Table>,
     /// Set if requests for named keys go to the workers of Citus instead of `table`.
@@ -116,6 +118,7 @@ impl PostgresStore {
             snapshots: Snapshots::new(pool, multi_key_reader, &range_reader),
             statistics: Arc::new(DatabaseStatistics::new(pool, revisions)),
             fence: FenceTables::new(pool, clock),
+            presence: PresenceRows::new(pool),
             maintenance: Vec::new(),
             table,
             router,
@@ -300,6 +303,10 @@ impl Store for PostgresStore {
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
         self.feed.check()
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        Some(&self.presence)
     }
 
     fn check_field_ttls(&self) -> Result<(), StoreError> {

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
+    BackingStore, CacheStatus, CacheWriteGuard, ClientPresence, OpenError, ReservedRead, Store,
+    StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
@@ -157,6 +157,10 @@ impl Store for CachedStore {
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
         self.backing_store().check_change_feed()
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        self.backing_store().client_presence()
     }
 
     fn check_field_ttls(&self) -> Result<(), StoreError> {

@@ -381,7 +381,7 @@ const SPECS: &[CommandSpec] = commands! {
     "sunsubscribe" -1 Mode     None     Nothing [] not_in_transaction,
         action: Action::Unsubscribe(ShardChannel);
     "publish"       3 Write    None     Nothing [Publishes] pubsub::publish;
-    "spublish"      3 Write    None     Nothing [Publishes] pubsub::publish;
+    "spublish"      3 Write    None     Nothing [Publishes] pubsub::spublish;
     "pubsub"       -2 Plain    None     Nothing [NodeLocal] pubsub::pubsub,
         subcommands: &pubsub::PUBSUB, is_slow: pubsub::lists_channels;
 

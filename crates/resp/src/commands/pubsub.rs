@@ -1,7 +1,9 @@
 //! `PUBLISH` and `SPUBLISH`, which write a short-lived entry, and `PUBSUB`.
 
 use bytes::Bytes;
+use kvstore_service::{Audience, Caller};
 
+use super::clients::check_only_node;
 use crate::{
     data::glob::Glob,
     handler::{
@@ -12,7 +14,6 @@ use crate::{
     node::channels::{SubscriptionKind, parse_channel},
     protocol::reply::Reply,
 };
-use kvstore_service::Caller;
 
 pub(super) const PUBSUB: Subcommands = Subcommands {
     command: "pubsub",
@@ -26,6 +27,18 @@ pub(super) const PUBSUB: Subcommands = Subcommands {
 };
 
 pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    publish_to(context, Audience::Ordinary, arguments)
+}
+
+pub(super) fn spublish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    publish_to(context, Audience::Sharded, arguments)
+}
+
+fn publish_to(
+    context: &mut CommandContext<'_>,
+    audience: Audience,
+    arguments: &[Bytes],
+) -> CommandResult {
     let ([name, message], _) = split(arguments)?;
 
     // A store that has no change feed could never deliver the message, so let `check_change_feed`
@@ -36,10 +49,11 @@ pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     }
 
     let channel = parse_channel(name)?;
-    context.view.publish(&channel, message.clone())?;
+    context.view.publish(&channel, audience, message.clone())?;
 
     let CommandContext { node, state, deadline, .. } = context;
-    Ok(Reply::count(node.channels.count_receivers(name, &channel, &mut state.counted, deadline)?))
+    let counted = &mut state.counted;
+    Ok(Reply::count(node.channels.count_receivers(name, &channel, audience, counted, deadline)?))
 }
 
 /// Returns whether a `PUBSUB` call is `CHANNELS` or `SHARDCHANNELS`, which can be slow.
@@ -49,6 +63,10 @@ pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {
 
 pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
+    if PUBSUB.contains(subcommand) {
+        check_only_node(context, "PUBSUB")?;
+    }
+
     let lowercase = keyword(subcommand);
     let kind = if lowercase.starts_with("shard") {
         SubscriptionKind::ShardChannel

@@ -102,6 +102,9 @@ impl<'a> RespConnection<'a> {
         async move {
             let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             self.client.activity.set_task(task);
+            if self.node.presence.is_pending(self.node) {
+                Box::pin(self.node.presence.wait_until_announced()).await;
+            }
             let mut parser = RespParser::default();
 
             while !self.closing.is_decided()

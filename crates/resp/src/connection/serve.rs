@@ -40,24 +40,41 @@ impl RespServer {
     ) -> BoxFuture<'static, usize> {
         Box::pin(async move {
             let node = Arc::clone(&self.node);
-            // The listener closes before the connections do. Otherwise a client could reconnect to
-            // this process and conclude that the restart is over.
-            let connections = accept(listener, self, options, release).await;
-            node.is_stopping.store(true, Ordering::Relaxed);
-
-            // Each wakeup makes the connections check whether they must close now.
-            let wake_clients = async {
-                loop {
-                    node.wake_clients();
-                    tokio::time::sleep(PIPELINE_PAUSE).await;
-                }
+            let aborted = tokio::select! {
+                never = node.presence.run(&node) => never,
+                aborted = self.serve_connections(listener, options, release, drain) => aborted,
             };
-            tokio::select! {
-                biased;
-                never = wake_clients => never,
-                aborted = drain.cancelled().then(|()| connections.drain()) => aborted,
-            }
+
+            node.presence.withdraw(&node).await;
+            aborted
         })
+    }
+
+    async fn serve_connections(
+        self,
+        listener: TcpListener,
+        options: ListenerOptions,
+        release: CancellationToken,
+        drain: CancellationToken,
+    ) -> usize {
+        let node = Arc::clone(&self.node);
+        // The listener closes before the connections do. Otherwise a client could reconnect to
+        // this process and conclude that the restart is over.
+        let connections = accept(listener, self, options, release).await;
+        node.is_stopping.store(true, Ordering::Relaxed);
+
+        // Each wakeup makes the connections check whether they must close now.
+        let wake_clients = async {
+            loop {
+                node.wake_clients();
+                tokio::time::sleep(PIPELINE_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = wake_clients => never,
+            aborted = drain.cancelled().then(|()| connections.drain()) => aborted,
+        }
     }
 }
 

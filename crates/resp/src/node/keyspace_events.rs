@@ -10,9 +10,45 @@
 //! | `E` | `__keyevent@0__:del` | `a` |
 
 use bytes::Bytes;
+use kvstore_service::Audience;
 use kvstore_types::{ChangeEvent, CollectionKind, Revision};
 
-use crate::{data::databases::DatabaseNumber, node::channels::Channels};
+use crate::{
+    data::{databases::DatabaseNumber, glob::Glob},
+    error::CommandError,
+    node::channels::{Channels, SubscriptionKind},
+};
+
+/// The events to which a client may subscribe. Nothing is ever evicted, so a subscriber to `evicted`
+/// misses nothing.
+const EVENTS: [&str; 4] = ["set", "del", "expired", "evicted"];
+
+const NEVER_SENT: &str = "ERR this keyspace event is never sent; subscribe to set, del or expired \
+    instead, as in __keyevent@0__:set, which covers every write that leaves its key in place";
+
+/// Fails if a channel or a pattern asks only for notifications that are never sent.
+pub(crate) fn check_topic(kind: SubscriptionKind, topic: &[u8]) -> Result<(), CommandError> {
+    if let Some(name) = topic.strip_prefix(b"__keyspace@0__:") {
+        return DatabaseNumber::default().check_name(name);
+    }
+    if !topic.starts_with(b"__keyevent") {
+        return Ok(());
+    }
+
+    let pattern = if kind == SubscriptionKind::Pattern { Some(Glob::new(topic)?) } else { None };
+    let mut channels = DatabaseNumber::all().flat_map(|database| {
+        EVENTS.map(|event| channel_name("keyevent", database, event.as_bytes()))
+    });
+    let is_sent = match pattern {
+        Some(pattern) => channels.any(|channel| pattern.matches(&channel)),
+        None => channels.any(|channel| channel == topic),
+    };
+
+    if !is_sent {
+        return Err(CommandError::over_limit("keyspace events", NEVER_SENT.into()));
+    }
+    Ok(())
+}
 
 impl Channels {
     pub(super) async fn notify_of(
@@ -54,7 +90,7 @@ impl Channels {
             ChangeEvent::Expired { .. } => Revision(u64::MAX),
         };
 
-        let mut receivers = self.receivers_for_delivery(&channel, event.key());
+        let mut receivers = self.receivers_for_delivery(&channel, Audience::Ordinary, event.key());
         // Keep the subscriptions that asked for notifications and were active at this revision.
         receivers.retain(|subscription| {
             subscription.notifications.get().is_some() && subscription.covers(revision)

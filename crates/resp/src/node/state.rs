@@ -24,6 +24,7 @@ use crate::node::{
     metrics::CommandMetrics,
     monitors::Monitors,
     outage::OutageMonitor,
+    presence::Presence,
     scan_cursors::ScanCursors,
     script_cache::ScriptCache,
     tracking::tracker::Tracker,
@@ -75,9 +76,11 @@ pub(crate) struct RespNode {
     pub(crate) monitors: Monitors,
     /// Disconnects the clients while this cluster node cannot serve.
     pub(crate) outage: OutageMonitor,
+    pub(crate) presence: Presence,
     /// Whether the clients must move to other nodes (`connection/closing/`).
     pub(crate) is_stopping: AtomicBool,
-    /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
+    /// The ID of the first connection. If there can be other nodes, it is random, so that their IDs
+    /// differ.
     pub(crate) first_client_id: u64,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
     /// memory of authenticated clients.
@@ -126,14 +129,15 @@ impl RespNode {
     ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         let shares = MemoryShares::new(service.budget());
-        let first_client_id =
-            if service.is_replicated() { rand::random_range(1..1 << 48) } else { 1 };
+        let has_other_nodes = service.is_replicated() || service.client_presence().is_some();
+        let first_client_id = if has_other_nodes { rand::random_range(1..1 << 48) } else { 1 };
 
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(shares.messages.clone(), service.is_replicated())),
             tracker: Arc::new(Tracker::new(service.clone(), &shares)),
             outage: OutageMonitor::default(),
+            presence: Presence::default(),
             is_stopping: AtomicBool::new(false),
             first_client_id,
             monitors: Monitors::default(),

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Service};
+use kvstore_service::{Audience, Budget, Service};
 use kvstore_types::{
     DecodeError,
     encoding::{Reader as _, Writer as _},
@@ -32,10 +32,19 @@ const COUNT_BYTES: u64 = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum SubscriptionKind {
     Channel = 0,
-    /// A channel of `SSUBSCRIBE`. There are no shards, so it receives the same messages as the
-    /// channel of `SUBSCRIBE` that has the same name.
+    /// A channel of `SSUBSCRIBE`, which receives the messages of `SPUBLISH`.
     ShardChannel = 1,
     Pattern = 2,
+}
+
+impl SubscriptionKind {
+    pub(crate) fn is_in(self, audience: Audience) -> bool {
+        match audience {
+            Audience::Ordinary => self != Self::ShardChannel,
+            Audience::Sharded => self == Self::ShardChannel,
+            Audience::All => true,
+        }
+    }
 }
 
 /// A channel or a pattern, as its kind and its name.

@@ -1,9 +1,8 @@
-//! Logs each unsupported command, option and keyspace event once, because many applications hide
+//! Logs each unsupported command and option once, because many applications hide
 //! the problem from their users.
 
 use std::collections::HashSet;
 
-use kvstore_types::glob;
 use parking_lot::Mutex;
 
 use crate::limits::{COMMAND_NAME_BYTES_MAX, LOGGED_COMMANDS_MAX, OPTION_NAME_BYTES_MAX};
@@ -33,32 +32,6 @@ impl UnsupportedCommands {
         if looks_like_name(option, OPTION_NAME_BYTES_MAX) {
             let option = String::from_utf8_lossy(option).to_ascii_uppercase();
             self.log_once(&format!("{command} {option}"));
-        }
-    }
-
-    /// Logs a subscription to keyspace events that are never sent.
-    pub(crate) fn log_if_missing_event(&self, topic: &[u8]) {
-        // The topic has the form `__keyevent@0__:event`, and the event may be a pattern.
-        let event = topic
-            .strip_prefix(b"__keyevent@")
-            .and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
-        let Some(event) = event.filter(|event| event.len() <= COMMAND_NAME_BYTES_MAX) else {
-            return;
-        };
-
-        // Nothing is ever evicted, so a subscriber to `evicted` misses nothing.
-        let reported_events = ["set", "del", "expired", "evicted"];
-        if reported_events.iter().any(|name| glob::matches(event, name.as_bytes())) {
-            return;
-        }
-
-        let event = String::from_utf8_lossy(event);
-        if self.claim_log_entry(&format!("event {event}")) {
-            tracing::warn!(
-                event = &*event,
-                "a client subscribed to a keyspace event that is never sent; the only events are \
-                 set, del and expired"
-            );
         }
     }
 

@@ -11,7 +11,7 @@ use kvstore_types::{
     limits::{KEY_CHARS_MAX, REDIS_NAME_BYTES_MAX},
 };
 
-use super::message_keys::{PREFIX, RESERVED_SUFFIX};
+use super::message_keys::{Audience, PREFIX, RESERVED_SUFFIX};
 
 /// The key of a message must also fit the prefix, a colon, four digits and the reserved suffix.
 const NAME_CHARS_MAX: usize = KEY_CHARS_MAX - PREFIX.len() - 6;
@@ -75,8 +75,10 @@ impl Channel {
     }
 
     /// Returns the key of a message. `number` distinguishes the messages of one batch.
-    pub(crate) fn message_key(&self, number: usize) -> Option<Key> {
-        Key::new(&format!("{}{number}{RESERVED_SUFFIX}", self.key.as_str())).ok()
+    pub(crate) fn message_key(&self, number: usize, audience: Audience) -> Option<Key> {
+        let key = |mark| Key::new(&format!("{}{mark}{number}{RESERVED_SUFFIX}", self.key.as_str()));
+        // The longest names leave no room for a mark before four digits.
+        key(audience.mark()).or_else(|_| key("")).ok()
     }
 
     /// Returns the key and the value of the entry that carries a long name.

@@ -15,7 +15,7 @@ use kvstore_types::{ChangeEvent, Entry, Item, Key, Mutation, Revision, Ttl, Valu
 pub(crate) use super::message_keys::{PREFIX, is_reserved};
 use super::{
     channel::Channel,
-    message_keys::{RESERVED_SUFFIX, SILENCE_MARKER},
+    message_keys::{RESERVED_SUFFIX, SILENCE_MARKER, split_mark},
 };
 
 /// Puts the messages of each batch into the order in which they were published. This is for stores
@@ -45,7 +45,7 @@ pub(crate) fn ttl() -> Option<Ttl> {
 
 /// Returns a change as a watcher of `prefix` sees it. A watcher receives messages only if its
 /// prefix is under `pubsub:` and covers the whole channel. It sees their keys without the reserved
-/// suffix.
+/// suffix and the mark of their audience.
 pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<ChangeEvent> {
     let (ChangeEvent::Put(Entry { key, .. })
     | ChangeEvent::Deleted { key, .. }
@@ -62,7 +62,8 @@ pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<Change
         return None;
     }
 
-    *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;
+    let (start, _, number) = split_mark(key.as_str());
+    *key = Key::new(&[start, number.strip_suffix(RESERVED_SUFFIX)?].concat()).ok()?;
     Some(event)
 }
 

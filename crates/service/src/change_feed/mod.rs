@@ -2,6 +2,6 @@
 
 pub(crate) mod changes;
 pub(crate) mod channel;
-mod message_keys;
+pub(crate) mod message_keys;
 pub(crate) mod messages;
 mod received_messages;

@@ -1,7 +1,7 @@
 //! Lets a protocol send requests to other cluster nodes, and serve their requests.
 
 use bytes::Bytes;
-use kvstore_storage::{ClusterNode, ForwardTopic, ForwardedRequest};
+use kvstore_storage::{ClientPresence, ClusterNode, ForwardTopic, ForwardedRequest};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Service, ServiceError};
@@ -11,6 +11,12 @@ impl Service {
     #[must_use]
     pub fn is_replicated(&self) -> bool {
         self.store.cluster().is_some()
+    }
+
+    /// See [`Store::client_presence`](kvstore_storage::Store::client_presence).
+    #[must_use]
+    pub fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        self.store.client_presence()
     }
 
     /// Returns whether this is a cluster node other than the leader.

@@ -3,10 +3,12 @@
 //!
 //! The submodules define what a store reports about itself, and the interfaces that only some stores
 //! have: `maintenance.rs` and `archive.rs` for a store with its own files, `cluster/` for a cluster
-//! node, and `backing_store.rs` for a store behind a cache.
+//! node, `client_presence.rs` for a shared database, and `backing_store.rs` for a store behind a
+//! cache.
 
 pub(crate) mod archive;
 pub(crate) mod backing_store;
+pub(crate) mod client_presence;
 pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
@@ -26,8 +28,9 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClusterNode, Destination, Maintenance, SkippedTime, SpaceClass, StoreCapabilities,
-    StoreKeyLock, StoreSnapshot, StoreStatus, error::StoreError, memory::budget::ReservedRead,
+    ClientPresence, ClusterNode, Destination, Maintenance, SkippedTime, SpaceClass,
+    StoreCapabilities, StoreKeyLock, StoreSnapshot, StoreStatus, error::StoreError,
+    memory::budget::ReservedRead,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -269,6 +272,12 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the cluster operations, if this node is part of a cluster. This is cheap.
     fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    /// Returns the record of the nodes that have Redis clients, if nodes that cannot reach each
+    /// other may share this store. This is cheap.
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
         None
     }
 

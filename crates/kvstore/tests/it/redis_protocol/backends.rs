@@ -135,9 +135,7 @@ fn read_only_transactions_see_one_snapshot(servers: &[ServerProcess]) {
 /// `counted` is the number of subscribers that `PUBLISH` reports.
 fn messages_reach_all_nodes(servers: &[ServerProcess], counted: usize) {
     eventually("no subscriber is left", || {
-        servers
-            .iter()
-            .all(|server| RespClient::connect(server).query("PUBSUB NUMSUB news") == "[news :0]")
+        servers.iter().all(|server| RespClient::connect(server).query("PUBLISH news early") == ":0")
     });
     let mut subscribers: Vec<RespClient> = servers.iter().map(RespClient::connect).collect();
     subscribers.iter_mut().for_each(|subscriber| {

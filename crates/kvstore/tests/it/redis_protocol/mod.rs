@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod backends;
 mod bad_input;
 pub(crate) mod collections;
+mod databases;
 mod differential;
 mod entry_cache;
 mod extremes;

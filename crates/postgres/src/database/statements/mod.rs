@@ -97,6 +97,9 @@ statements! {
     // The revision sequence
     last_revision, advance_revision, record_incarnation, skip_revisions,
 
+    // The nodes that have Redis clients
+    announce_clients, has_other_clients,
+
     // Optional features
     has_field_ttls,
 }

@@ -1,4 +1,5 @@
-//! `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover all nodes of a cluster.
+//! `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover all nodes of a cluster. Nodes on
+//! PostgreSQL cannot reach each other, so they refuse a command that may concern another one.
 
 use bytes::Bytes;
 use kvstore_service::Permission;
@@ -31,6 +32,7 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
         _ => return Err(SYNTAX),
     }
 
+    check_reach(context, &filter, "CLIENT LIST")?;
     let others = context.view.broadcast(|| message(peer_message::LIST_CLIENTS, &filter))?;
     let mut lines = context.node.list_clients(&filter);
     lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
@@ -139,6 +141,8 @@ fn interrupt(
     interruption: Interruption,
 ) -> Result<usize, CommandError> {
     context.view.caller().check(Permission::Admin)?;
+    let is_kill = interruption == Interruption::Kill;
+    check_reach(context, filter, if is_kill { "CLIENT KILL" } else { "CLIENT UNBLOCK" })?;
 
     // A node of an earlier version would ignore the age and interrupt all of its clients. A filter
     // with an age therefore has its own kind of message, which such a node declines.
@@ -153,7 +157,7 @@ fn interrupt(
     let local_count = context.node.interrupt_clients(filter, interruption);
     let clients = local_count + remote_counts.sum::<usize>();
 
-    if interruption == Interruption::Kill {
+    if is_kill {
         tracing::info!(
             by = context.view.caller().name(),
             client = context.client.address(),
@@ -166,6 +170,39 @@ fn interrupt(
         );
     }
     Ok(clients)
+}
+
+/// Fails if a filter may select connections that this node cannot reach.
+fn check_reach(
+    context: &mut CommandContext<'_>,
+    filter: &ClientFilter,
+    command: &str,
+) -> Result<(), CommandError> {
+    let clients = context.node.clients.lock();
+    let names_own_connections = match (&filter.ids, filter.address.as_deref()) {
+        (Some(ids), _) => ids.iter().all(|id| clients.contains_key(&id.cast_unsigned())),
+        (None, Some(address)) => clients.values().any(|client| client.address() == address),
+        (None, None) => false,
+    };
+    drop(clients);
+
+    if names_own_connections { Ok(()) } else { check_only_node(context, command) }
+}
+
+/// Fails if another node on the same PostgreSQL database has Redis connections.
+pub(crate) fn check_only_node(
+    context: &mut CommandContext<'_>,
+    command: &str,
+) -> Result<(), CommandError> {
+    if !context.view.has_unreachable_clients()? {
+        return Ok(());
+    }
+
+    let text = format!(
+        "ERR {command} cannot cover the Redis clients of another node on this PostgreSQL database; \
+         send all Redis clients to one node"
+    );
+    Err(CommandError::over_limit("clients of other nodes", text))
 }
 
 fn filter_by_type(filter: &mut ClientFilter, kind: &[u8]) -> Result<(), CommandError> {

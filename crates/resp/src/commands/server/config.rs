@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::check_server_permission;
 use crate::{
-    commands::options::counts::parse_count,
+    commands::{clients::check_only_node, options::counts::parse_count},
     data::glob::Glob,
     error::{CommandError, SYNTAX, display_bytes},
     handler::{
@@ -99,12 +99,15 @@ fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
     context.node.service.check_change_feed()?;
     let setting = &context.node.channels.event_flags;
+    let is_unchanged = *setting.lock() == flags;
     if let Err(denied) = check_server_permission(context, "CONFIG SET") {
         // Libraries send this command at startup, so any token may confirm the current setting.
-        let is_unchanged = *setting.lock() == flags;
         return if is_unchanged { Ok(Reply::OK) } else { Err(denied) };
     }
 
+    if !is_unchanged {
+        check_only_node(context, "CONFIG SET notify-keyspace-events")?;
+    }
     context.view.broadcast(|| {
         peer_message::encode(peer_message::EVENT_FLAGS, flags.to_string().as_bytes())
     })?;

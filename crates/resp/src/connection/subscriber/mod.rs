@@ -33,6 +33,7 @@ use crate::{
     node::{
         channels::{PendingSubscriber, Subscription, SubscriptionKind, parse_channel},
         client::ClientSettings,
+        keyspace_events::check_topic,
         mailbox::{Mailbox, MessageRoute},
         memory_shares::subscriptions_full,
         notifications::is_notification_topic,
@@ -129,7 +130,7 @@ impl Subscriber {
     /// Fails unless the connection may subscribe to all of the names.
     fn check_subscriptions(
         &self,
-        RunContext { node, session, caller }: RunContext<'_>,
+        RunContext { session, caller, .. }: RunContext<'_>,
         kind: SubscriptionKind,
         names: &[Bytes],
     ) -> Result<(), CommandError> {
@@ -142,7 +143,9 @@ impl Subscriber {
 
         session.check(Permission::Read)?;
         for name in names {
-            node.unsupported.log_if_missing_event(name);
+            if kind != SubscriptionKind::ShardChannel {
+                check_topic(kind, name)?;
+            }
             match kind {
                 // The permission for a notification or an invalidation depends on its key.
                 SubscriptionKind::Channel if name == INVALIDATION_CHANNEL => {}

@@ -11,7 +11,7 @@ use std::{
 };
 
 use kvstore_net::DropReason;
-use kvstore_service::{Channel, ServiceError, Session, Watcher};
+use kvstore_service::{Audience, Channel, ServiceError, Session, Watcher};
 use kvstore_types::ChangeEvent;
 
 use super::{Channels, NO_DELIVERY_TASK};
@@ -129,7 +129,9 @@ impl Channels {
     async fn deliver_messages(&self, events: &[ChangeEvent], round: u64) {
         for (channel, entry) in Channel::messages(events) {
             let name = channel.name();
-            let mut receivers = self.receivers_for_delivery(&name, channel.permission_key());
+            let audience = Audience::of(entry.key.as_str());
+            let mut receivers =
+                self.receivers_for_delivery(&name, audience, channel.permission_key());
             receivers.retain(|subscription| subscription.covers(entry.header.revision));
 
             let payload = entry.value.as_deref().unwrap_or_default();

@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_net::DropReason;
-use kvstore_service::Channel;
+use kvstore_service::{Audience, Channel};
 use kvstore_types::Key;
 use parking_lot::MutexGuard;
 
@@ -33,11 +33,13 @@ impl Channels {
         &self,
         name: &[u8],
         channel: &Channel,
+        audience: Audience,
         counted: &mut CountedReceivers,
         deadline: &Deadline,
     ) -> Result<usize, CommandError> {
         let mut count = 0;
-        for subscription in self.receivers_for_publish(name, channel.permission_key(), deadline)? {
+        let key = channel.permission_key();
+        for subscription in self.receivers_for_publish(name, audience, key, deadline)? {
             // Acquire the tracker token before checking whether the tracker is closed. Then either
             // an unsubscribing connection waits for this token, or this check sees that the
             // connection is unsubscribing.
@@ -49,7 +51,7 @@ impl Channels {
         }
 
         if let Some(cluster) = &self.cluster {
-            count += count_remote_receivers(cluster, name, deadline)?;
+            count += count_remote_receivers(cluster, name, audience, deadline)?;
         }
         Ok(count)
     }
@@ -57,6 +59,7 @@ impl Channels {
     fn receivers_for_publish(
         &self,
         name: &[u8],
+        audience: Audience,
         key: &Key,
         deadline: &Deadline,
     ) -> Result<Vec<Arc<Subscription>>, CommandError> {
@@ -68,11 +71,16 @@ impl Channels {
                 matching_patterns(patterns.iter(), name, Some(deadline))
             })?
         };
-        Ok(permitted_receivers(&registry, name, &patterns, key))
+        Ok(permitted_receivers(&registry, name, &patterns, audience, key))
     }
 
     /// Returns the subscriptions that match a channel and whose tokens may read `key`.
-    pub(crate) fn receivers_for_delivery(&self, name: &[u8], key: &Key) -> Vec<Arc<Subscription>> {
+    pub(crate) fn receivers_for_delivery(
+        &self,
+        name: &[u8],
+        audience: Audience,
+        key: &Key,
+    ) -> Vec<Arc<Subscription>> {
         let mut registry = self.registry.lock();
         let patterns = if is_quick_to_match(registry.pattern_index.candidates(name), name) {
             // This cannot fail, because there is no deadline and `PSUBSCRIBE` checks each pattern.
@@ -84,7 +92,7 @@ impl Channels {
                 patterns
             })
         };
-        permitted_receivers(&registry, name, &patterns, key)
+        permitted_receivers(&registry, name, &patterns, audience, key)
     }
 
     /// Matches a pattern during the delivery. If that takes so long that it holds up all other
@@ -109,10 +117,14 @@ impl Channels {
 fn count_remote_receivers(
     cluster: &SubscriberCounts,
     name: &[u8],
+    audience: Audience,
     deadline: &Deadline,
 ) -> Result<usize, CommandError> {
     use SubscriptionKind::{Channel, Pattern, ShardChannel};
-    let by_name = cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
+    if audience == Audience::Sharded {
+        return Ok(cluster.remote_count(ShardChannel, name));
+    }
+    let by_name = cluster.remote_count(Channel, name);
 
     let patterns = cluster.remote_names(Pattern);
     let matching = if is_quick_to_match(patterns.iter(), name) {
@@ -164,10 +176,12 @@ fn permitted_receivers(
     registry: &SubscriptionRegistry,
     name: &[u8],
     patterns: &[Bytes],
+    audience: Audience,
     key: &Key,
 ) -> Vec<Arc<Subscription>> {
     let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
     let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
     let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
-    all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect()
+    let addressed = all.filter(|subscription| subscription.route.kind.is_in(audience));
+    addressed.filter(|subscription| subscription.caller.may_read(key)).cloned().collect()
 }

@@ -13,7 +13,7 @@ use super::{
     slots::{PendingWrite, ReadDependency},
 };
 use crate::{
-    Channel, FunctionLibraries, LibrariesDigest, LongName, Permission,
+    Audience, Channel, FunctionLibraries, LibrariesDigest, LongName, Permission,
     change_feed::messages,
     collections::{LIBRARIES_DIGEST_KEY, LIBRARIES_KEY},
     redis::name_reads::read_names,
@@ -22,10 +22,16 @@ use crate::{
 /// Published messages.
 impl TransactionView {
     /// Publishes a message when the transaction commits.
-    pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
+    pub fn publish(
+        &mut self,
+        channel: &Channel,
+        audience: Audience,
+        payload: Bytes,
+    ) -> Result<(), ViewError> {
         self.caller().check_key(Permission::Write, channel.permission_key())?;
 
-        let key = self.limits.next_message().and_then(|number| channel.message_key(number));
+        let key =
+            self.limits.next_message().and_then(|number| channel.message_key(number, audience));
         if key.is_none() {
             // Other transactions may have used up the limit, so this one may succeed alone.
             self.limits.require_own_commit();

@@ -24,6 +24,7 @@ mod hidden_entries;
 mod keys;
 mod limits;
 mod many_keys;
+mod other_nodes;
 mod part_cache;
 mod parts;
 mod slots;

@@ -32,6 +32,7 @@ fn subscribers_and_clients_of_all_nodes_are_counted() {
     subscribers[0].query("UNSUBSCRIBE a");
     for client in &mut clients {
         assert_eq!(client.query("PUBLISH a m; PUBLISH pq m; SPUBLISH s m"), ":2; :3; :3");
+        assert_eq!(client.query("SPUBLISH a m; SPUBLISH pq m; PUBLISH s m"), ":0; :0; :0");
     }
     harness.kill(1);
     eventually("the lost node is not counted", || clients[0].query("PUBSUB NUMSUB a") == "[a :1]");

@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 use kvstore_testkit::RedisServer;
 
 use self::generator::{CommandGenerator, CommandMix};
-use crate::support::resp_client::{
-    CommandArgs, RespClient, SMALL_PAGES, WireReply, port, split_command, start,
+use crate::support::{
+    resp_client::{CommandArgs, RespClient, SMALL_PAGES, WireReply, port, split_command, start},
+    running::eventually,
 };
 
 /// The maximum allowed difference between the TTLs that the two servers report.
@@ -205,6 +206,10 @@ pub(super) fn compare(
 ) -> usize {
     let redis = start_redis(mix);
     let [mut ours, mut theirs] = [our_port, redis.port()].map(RespClient::connect_to_port);
+    if mix == CommandMix::Everything {
+        // On PostgreSQL, `PUBSUB` is refused for a moment after another node has had clients.
+        eventually("PUBSUB works", || ours.query("PUBSUB NUMPAT").starts_with(':'));
+    }
     let is_redis_7_0 = theirs.query("INFO server").contains("redis_version:7.0.");
     let mut generator = CommandGenerator::new(seed, mix, is_redis_7_0);
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");

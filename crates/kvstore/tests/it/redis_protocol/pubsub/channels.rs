@@ -60,13 +60,42 @@ fn shard_channels_have_their_own_reply_types_and_listings(backend: Backend) {
         ),
         "[a]; []; [b]; [a :1 b :0]"
     );
-    assert_eq!(publisher.query("SPUBLISH a 1; PUBLISH a 2; SPUBLISH b 3"), ":1; :1; :1");
+    assert_eq!(plain.query("PSUBSCRIBE a*"), "[psubscribe a* :2]");
+    assert_eq!(publisher.query("SPUBLISH b 0; SPUBLISH a 1; PUBLISH a 2"), ":0; :1; :1");
+    assert_eq!(publisher.query("SPUBLISH a 3"), ":1");
     assert_eq!(
         [sharded.next(), sharded.next(), plain.next()],
-        ["[smessage a 1]", "[smessage a 2]", "[message b 3]"]
+        ["[smessage a 1]", "[smessage a 3]", "[pmessage a* a 2]"]
     );
     assert_eq!(sharded.query("SUNSUBSCRIBE; GET k"), "[sunsubscribe a :0]; nil");
     assert_eq!(publisher.query("SPUBLISH a 4; PUBSUB SHARDCHANNELS"), ":0; []");
+}
+
+#[test]
+fn subscription_to_an_event_that_is_never_sent_is_refused() {
+    let (server, _storage) = Backend::Embedded.start(&LISTEN);
+    for command in [
+        "SUBSCRIBE __keyevent@0__:hset",
+        "SUBSCRIBE news __keyevent@0__:set __keyevent@0__:expire",
+        "SUBSCRIBE __keyevent@16__:set",
+        "SUBSCRIBE __keyevent@*__:set",
+        "PSUBSCRIBE __keyevent@*:z*",
+        "PSUBSCRIBE __keyevent*:lpush",
+    ] {
+        let replies = RespClient::connect(&server).query(&format!("{command}; PING"));
+        assert!(replies.contains("never sent") && replies.ends_with("+PONG"), "{replies}");
+    }
+
+    for command in [
+        "SUBSCRIBE __keyevent@15__:expired",
+        "SUBSCRIBE __keyevent@0__:evicted",
+        "PSUBSCRIBE __keyevent@*",
+        "PSUBSCRIBE __keyevent@[0-3]__:d?l",
+        "PSUBSCRIBE __key*:hset",
+    ] {
+        let reply = RespClient::connect(&server).query(command);
+        assert!(reply.ends_with(" :1]"), "{command}: {reply}");
+    }
 }
 
 fn stalled_subscriber_is_disconnected_and_others_miss_nothing(backend: Backend) {

@@ -106,3 +106,56 @@ fn publish_fails_and_subscribe_is_accepted_while_the_feed_is_off() {
     assert_eq!(publisher.query("PUBLISH later hello"), ":1");
     assert_eq!(subscriber.next(), "[message later hello]");
 }
+
+/// Commands whose replies or effects would cover only the clients of one node.
+const ABOUT_ALL_CLIENTS: [&str; 11] = [
+    "PUBSUB NUMSUB news",
+    "PUBSUB NUMPAT",
+    "PUBSUB CHANNELS",
+    "PUBSUB SHARDCHANNELS",
+    "PUBSUB SHARDNUMSUB news",
+    "CLIENT LIST",
+    "CLIENT LIST TYPE pubsub",
+    "CLIENT KILL TYPE pubsub",
+    "CLIENT KILL ID 1",
+    "CLIENT UNBLOCK 1",
+    "CONFIG SET notify-keyspace-events Ex",
+];
+
+#[test]
+fn commands_about_all_clients_are_refused_while_another_node_has_some() {
+    let database = TestDatabase::create();
+    let [first, second] = [(); 2].map(|()| database.start_node(&LISTEN));
+    let mut wire = RespClient::connect(&first);
+    assert_eq!(wire.query("PUBSUB NUMSUB news"), "[news :0]");
+
+    let mut subscriber = RespClient::connect(&second);
+    let other_id = subscriber.query("CLIENT ID");
+    assert_eq!(subscriber.query("SUBSCRIBE news"), "[subscribe news :1]");
+    for command in ABOUT_ALL_CLIENTS {
+        let reply = wire.query(command);
+        assert!(reply.starts_with("-ERR") && reply.contains("another node"), "{command}: {reply}");
+    }
+
+    // These need no other node.
+    let id = wire.query("CLIENT ID");
+    assert_ne!(id, other_id);
+    assert_starts_with(&wire.query(&format!("CLIENT LIST ID {}", id.replace(':', ""))), "id=");
+    assert_eq!(wire.query("CONFIG SET notify-keyspace-events KEA"), "+OK");
+
+    drop(subscriber);
+    eventually("the other node has no clients", || wire.query("PUBSUB NUMPAT") == ":0");
+
+    // A node that stops is not counted, even if it had clients until then.
+    assert_eq!(RespClient::connect(&second).query("PING"), "+PONG");
+    second.stop();
+    for command in ABOUT_ALL_CLIENTS {
+        let reply = wire.query(command);
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+
+    // A new node takes over the row of one that has stopped.
+    let third = database.start_node(&LISTEN);
+    assert_eq!(RespClient::connect(&third).query("PING"), "+PONG");
+    assert_eq!(database.sql("SELECT count(*) FROM kv_meta WHERE name LIKE 'redis%'").trim(), "2");
+}

@@ -50,15 +50,19 @@ fn subscription_does_not_wait_for_earlier_replies(backend: Backend) {
         let message = |name: &str, text| {
             format!("[{kind}message{} {name} {text}]", pattern.replace('_', name))
         };
+        let publish = if kind == "s" { "SPUBLISH" } else { "PUBLISH" };
+        let source = PUBLISH_AND_WAIT.replace("PUBLISH", publish);
         eventually("the script starts before the UNSUBSCRIBE", || {
             let [mut slow, mut other, mut subscriber] =
                 [(); 3].map(|()| RespClient::connect(&server));
             subscriber.query(&format!("{kind}subscribe old"));
-            slow.send(&encode(&[script(PUBLISH_AND_WAIT, &[])])).expect("sent");
+            slow.send(&encode(&[script(&source, &[])])).expect("sent");
             (0..5).for_each(|_| drop(other.query("INCR n")));
             let commands = format!("{kind}unsubscribe old\r\nPING\r\n{kind}subscribe new\r\n");
             subscriber.send(commands.as_bytes()).expect("sent");
-            eventually("the subscription starts", || other.query("PUBLISH new first") == ":1");
+            eventually("the subscription starts", || {
+                other.query(&format!("{publish} new first")) == ":1"
+            });
             other.query("SUBSCRIBE go");
             let count = slow.next();
             assert!(count.starts_with(':'), "{count}");
