@@ -98,7 +98,7 @@ test-release: root-access micromamba deps-system ## Run the long and random test
 	@$(RUN_TESTS) --jobs 1
 
 test-random: deps-system deps-redis-8 ## Run the Rust tests of the first two tiers, with a new seed for the property tests
-	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) $(RUN_TESTS)
+	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) SERIAL_ORDER_ROUNDS=100000 $(RUN_TESTS)
 
 test-variations: deps-system ## Run the slow variations of the tests in the first two tiers
 	$(RUN_TESTS)

@@ -70,6 +70,9 @@ pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
 pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
+/// A flush takes several steps if other writes have overtaken its transaction this often. Each
+/// conflict locks more of its keys, so a few attempts usually suffice.
+pub(crate) const FLUSH_RETRIES_MAX: u32 = 4;
 /// A flush gives up if it cannot delete its next batch of keys for this long.
 pub(crate) const FLUSH_RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum total size of the replies of one transaction, as they are sent.

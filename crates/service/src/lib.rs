@@ -74,6 +74,7 @@ pub use redis::function_libraries::{
 pub use redis::long_names::LongName;
 pub use service::{Service, ServiceLimits};
 pub use transactions::{
-    CommitRevisions, DeclaredKeys, InlineRead, KeyExpiry, ReadObstacle, ReadPool, ReadRequirement,
-    TransactionManager, TransactionSpec, TransactionValue, TransactionView, ViewError,
+    CommitRevisions, DeclaredKeys, FlushStart, InlineRead, KeyExpiry, MissingKeyWatch,
+    ReadObstacle, ReadPool, ReadRequirement, TransactionManager, TransactionSpec, TransactionValue,
+    TransactionView, ViewError,
 };

@@ -9,6 +9,8 @@
 //! - Below the free-space *floor*, the store rejects new data. The service still admits some small
 //!   writes, so that queue workers can drain their queues (`admission/low_space/mod.rs`).
 
+use std::time::Duration;
+
 /// The default maximum number of clients that wait for changes at the same time.
 pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
 /// The default maximum number of concurrent key-value requests. Further requests are rejected
@@ -265,3 +267,12 @@ pub(crate) const UNLIMITED_RETRIES: u32 = u32::MAX;
 
 /// The estimated work of a transaction that makes only a few small operations.
 pub(crate) const SMALL_TRANSACTION_STEPS: usize = 1;
+
+/// The time that a commit can take in the store, by which the marker of a listing outlives its
+/// transaction.
+pub(crate) const LISTING_MARKER_MARGIN: Duration = Duration::from_secs(60);
+/// How often a node reads the change feed while clients watch missing keys. The feed then cannot be
+/// purged under a long watch, and `EXEC` has little left to read.
+pub(crate) const WATCH_FEED_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of changes in one such read.
+pub(crate) const WATCH_FEED_EVENTS: usize = 1_000;

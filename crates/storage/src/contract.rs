@@ -123,6 +123,10 @@
 //! - C38. A key lock changes the outcome of no read or write. It delays neither reads nor the writes
 //!   of its own node, and it delays other writes only for a limited time, even if its node hangs.
 //!
+//! **Traces of writes**
+//! - C39. If a store supports `read_last_writes`, each put or delete that changes a key also changes
+//!   the revision that it reports for that key. A batch that only checks the key does not.
+//!
 //! **Stores with shards**
 //!
 //! A store that sends requests to its shards (`Store::has_shards`) has no change feed (C30) and no

@@ -73,6 +73,7 @@ pub use store::{
     confirmed_time::{ConfirmedTime, SkippedTime},
     destination::Destination,
     key_lock::StoreKeyLock,
+    last_writes::LastWrites,
     maintenance::Maintenance,
     snapshot::StoreSnapshot,
     status::{CacheStatus, StoreCapabilities, StoreState, StoreStatus},

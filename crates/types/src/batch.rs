@@ -245,6 +245,23 @@ impl WriteBatch {
         Ok(batch)
     }
 
+    /// Like [`Self::deleting`], on the condition that no key has changed since it was listed. An
+    /// entry that has expired at `now` must still look missing.
+    ///
+    /// # Errors
+    /// Fails like [`Self::last_of_each`].
+    pub fn deleting_unchanged(page: Page, now: Timestamp) -> Result<Self, BatchError> {
+        let headers: Vec<Header> = page.entries.iter().map(|entry| entry.header).collect();
+        let mut batch = Self::deleting(page)?;
+
+        // A page has no duplicate keys, so the headers line up with the items.
+        for (item, header) in batch.items.iter_mut().zip(headers) {
+            let unchanged = Condition::Revision(header.revision);
+            item.condition = Some(if header.is_live(now) { unchanged } else { Condition::Absent });
+        }
+        Ok(batch)
+    }
+
     /// For a batch from [`Self::deleting`], returns the page's revision and the header of each item.
     #[must_use]
     pub fn listed_headers(&self) -> Option<(Revision, &[Header])> {

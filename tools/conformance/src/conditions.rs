@@ -1,6 +1,7 @@
 //! Cases for C11 and for each individual condition, with one writer at a time.
 
-use kvstore_types::{FailedCondition, Item, Kind, Outcome, Revision};
+use kvstore_storage::StoreError;
+use kvstore_types::{FailedCondition, Item, Kind, Mutation, Outcome, Revision};
 
 use super::{
     CaseError,
@@ -16,6 +17,7 @@ cases! {
     condition_sees_concurrent_writes_with_a_frozen_clock: ["C2", "C10"],
     revision_detects_a_recreated_key_but_version_does_not: ["C10", "C13"],
     key_lock_changes_no_outcome: ["C38"],
+    missing_key_shows_whether_it_was_written: ["C39"],
 }
 
 #[expect(clippy::too_many_lines, reason = "a test lists its cases in one place")]
@@ -207,5 +209,29 @@ async fn key_lock_changes_no_outcome(harness: TestStore) -> Result<(), CaseError
 
     drop(lock);
     harness.put("busy", "4").await?;
+    Ok(())
+}
+
+async fn missing_key_shows_whether_it_was_written(harness: TestStore) -> Result<(), CaseError> {
+    let keys = [key_of("watched")?];
+    let never_written = match harness.store.read_last_writes(&keys).await {
+        // The clause allows this.
+        Err(StoreError::NotSupported(_)) => return Ok(()),
+        result => result?.revisions,
+    };
+    let check = if_absent(Item { mutation: Mutation::Check, ..delete("watched") });
+
+    harness.apply(vec![check.clone(), put("other", "1")]).await?;
+    let checked = harness.store.read_last_writes(&keys).await?.revisions;
+    ensure_eq!(checked, never_written, "the last write after a check");
+
+    harness.put("watched", "1").await?;
+    harness.delete("watched").await?;
+    let deleted = harness.store.read_last_writes(&keys).await?.revisions;
+    ensure!(deleted != never_written, "a put and a delete have left no trace");
+
+    harness.apply(vec![check, put("other", "2")]).await?;
+    let checked = harness.store.read_last_writes(&keys).await?.revisions;
+    ensure_eq!(checked, deleted, "the last write after a check of a deleted key");
     Ok(())
 }

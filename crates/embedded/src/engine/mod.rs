@@ -94,7 +94,11 @@ pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
 /// One state of an engine. Its methods block, and fail like those of [`Engine`].
 pub trait EngineSnapshot: Send + Sync {
-    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
+    fn get_many(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError>;
 }

@@ -180,13 +180,14 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        // While the clock could still move back, read at time zero, at which no entry has expired.
-        let confirmed = <dyn Store>::confirmed_time(self);
-        let time = match confirmed.skipped() {
-            Some(_) => Timestamp::ZERO,
-            None => confirmed.all_passed_until(),
-        };
-        self.reads.peek_many(keys, time).await
+        self.reads.peek_many(keys, retention_time(self)).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.reads.read_range(scan, retention_time(self)).await
     }
 
     fn skipped_time(&self) -> Option<SkippedTime> {
@@ -287,3 +288,13 @@ impl<E: Engine> Drop for EmbeddedStore<E> {
 
 #[cfg(test)]
 mod tests;
+
+/// Returns the time at which a read sees every entry that could become visible again. While the
+/// clock could still move back, that is time zero, at which no entry has expired.
+fn retention_time(store: &dyn Store) -> Timestamp {
+    let confirmed = store.confirmed_time();
+    match confirmed.skipped() {
+        Some(_) => Timestamp::ZERO,
+        None => confirmed.all_passed_until(),
+    }
+}

@@ -238,10 +238,16 @@ fn deletion_in_steps_is_reversed_with_the_last_value_of_each_key() {
 
 #[test]
 fn no_job_that_is_pushed_during_a_large_flush_is_lost_or_repeated() {
+    assert_eq!(flush_beside_producers(25_000), 1);
+    assert!(flush_beside_producers(205_000) >= 21);
+}
+
+/// Checks that an undo finds every job that a flush has deleted. Returns the number of its commits.
+fn flush_beside_producers(other_keys: usize) -> usize {
     let fixture = ArchiveFixture::new();
     let server = serve(&fixture);
     let mut wire = RespClient::connect(&server);
-    wire.fill((0..25_000).map(|number| format!("k:{number}")));
+    wire.fill((0..other_keys).map(|number| format!("k:{number}")));
     let mut pushed = [1; 4];
     let producers = pushed.iter_mut().enumerate().map(|(queue, count)| {
         let mut wire = RespClient::connect(&server);
@@ -253,7 +259,6 @@ fn no_job_that_is_pushed_during_a_large_flush_is_lost_or_repeated() {
     });
     with_workers(Vec::from_iter(producers), || drop(succeed(&mut wire, "FLUSHDB")));
     let revisions = deletions(&server);
-    assert_eq!(revisions.split(',').count(), 3);
     cli(
         &server,
         &format!("undo {} --deleted-at {revisions} --prefix q --into old", fixture.location()),
@@ -268,6 +273,7 @@ fn no_job_that_is_pushed_during_a_large_flush_is_lost_or_repeated() {
             "{count}: {jobs}"
         );
     }
+    revisions.split(',').count()
 }
 
 #[test]

@@ -66,6 +66,13 @@ impl StoredRow {
     pub(super) fn entry(&self) -> Option<Header> {
         (!self.is_tombstone).then_some(self.header)
     }
+
+    /// Returns the revision of the key's last put or delete. A tombstone without a timestamp records
+    /// neither, because a batch has only checked that the key is missing.
+    pub(super) fn last_write(&self) -> Option<Revision> {
+        let is_only_checked = self.is_tombstone && self.header.updated_at == Timestamp::ZERO;
+        (!is_only_checked).then_some(self.header.revision)
+    }
 }
 
 /// Reads a column, and reports corruption if it is null or has an unexpected type.

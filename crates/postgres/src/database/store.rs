@@ -7,8 +7,8 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, ClientPresence, Fence, FenceOperation, NodeId, OpenError,
-    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock,
+    BackingStore, CacheWriteGuard, ClientPresence, Fence, FenceOperation, LastWrites, NodeId,
+    OpenError, RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock,
     StoreSnapshot, StoreState, StoreStatus, long_work,
 };
 use kvstore_types::{
@@ -31,7 +31,10 @@ use super::{
     field_ttls::{FieldTtlMonitor, check_field_ttls},
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::{ConnectionPool, availability::NO_STANDBY},
-    reads::{range::RangeReader, several_keys::ReadSource, snapshot::Snapshots},
+    reads::{
+        last_writes::read_last_writes, range::RangeReader, several_keys::ReadSource,
+        snapshot::Snapshots,
+    },
     revisions::RevisionSequence,
     routing::router::Router,
     statements::row_security::HIDDEN_ROWS,
@@ -273,6 +276,10 @@ impl Store for PostgresStore {
         _: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError> {
         self.range_reader.read(scan).await
+    }
+
+    async fn read_last_writes(&self, keys: &[Key]) -> Result<LastWrites, StoreError> {
+        read_last_writes(&self.pool, keys).await
     }
 
     async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {

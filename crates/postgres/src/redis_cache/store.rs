@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheStatus, CacheWriteGuard, ClientPresence, OpenError, ReservedRead, Store,
-    StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
+    BackingStore, CacheStatus, CacheWriteGuard, ClientPresence, LastWrites, OpenError,
+    ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
@@ -128,6 +128,10 @@ impl Store for CachedStore {
         consistency: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError> {
         self.backing_store().read_range(scan, consistency).await
+    }
+
+    async fn read_last_writes(&self, keys: &[Key]) -> Result<LastWrites, StoreError> {
+        self.backing_store().read_last_writes(keys).await
     }
 
     async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {

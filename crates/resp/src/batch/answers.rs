@@ -18,19 +18,10 @@ use crate::{
 
 impl BatchExecution<'_> {
     /// Replies to the commands of one operation, which is a single command or a whole transaction.
-    pub(super) fn answer_operation(
-        &mut self,
-        result: CommandResult,
-        is_bulk_delete: bool,
-    ) -> Result<(), CommandError> {
+    pub(super) fn answer_operation(&mut self, result: CommandResult) -> Result<(), CommandError> {
         match result {
             Ok(Reply::Array(replies)) if self.mode == RedisBatchMode::Transaction => {
                 replies.into_iter().try_for_each(|reply| self.answer(Ok(reply)))
-            }
-            // A bulk delete commits several batches, and a rejection does not undo the earlier
-            // ones.
-            Err(error) if is_bulk_delete && error.reason().is_some() => {
-                self.answer(Err(with_unknown_outcome("some keys may have been deleted", error)))
             }
             result => self.answer(result),
         }

@@ -21,7 +21,7 @@ use crate::{
         RunContext,
         disconnect::IGNORE_DISCONNECT,
         executor::Executor,
-        operation::{CommandResults, Operation, Operations},
+        operation::{CommandResults, Operation, Operations, Watch},
     },
     handler::call::CommandCall,
     limits::{FAILURE_BYTES_MAX, RUN_KEYS_MAX},
@@ -41,6 +41,7 @@ impl RedisCommandRunner for RespServer {
             // Each request has its own ID, because a client's share of the scan cursors is small.
             let mut client = ClientSettings::new(rand::random(), batch.peer, Instant::now());
             client.may_flush_db0 = session.check(Permission::Admin).is_ok();
+            client.is_over_http = true;
             client.user = caller.name().into();
 
             let requests = requests_of(&batch);
@@ -87,8 +88,7 @@ impl BatchExecution<'_> {
 
         if self.mode == RedisBatchMode::Transaction {
             let calls = calls.into_iter().collect::<Result<_, _>>()?;
-            let watched_keys = Vec::new();
-            return self.execute(vec![Operation::Exec(calls, watched_keys)]).await;
+            return self.execute(vec![Operation::Exec(calls, Watch::default())]).await;
         }
 
         let mut run = Vec::new();
@@ -140,8 +140,6 @@ impl BatchExecution<'_> {
             self.show_to_monitors(&operations);
         }
 
-        let is_bulk_delete =
-            matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
         let context = RunContext { node, session: self.session, caller: self.caller };
         let mut executor = Executor::new(context, Arc::clone(&self.client));
         executor.schedule(Operations::new(operations));
@@ -150,7 +148,7 @@ impl BatchExecution<'_> {
             executor.next(IGNORE_DISCONNECT).await
         {
             for result in results {
-                self.answer_operation(result, is_bulk_delete)?;
+                self.answer_operation(result)?;
             }
             tokio::task::consume_budget().await;
         }

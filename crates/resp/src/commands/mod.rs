@@ -85,7 +85,7 @@ use crate::{
 };
 
 pub(crate) use self::{
-    keys::flush::flushed_databases,
+    keys::flush::{DB0_PROTECTED, flush_audit, flushed_databases, is_protected},
     server::info::KeyCounts,
     streams::read_options::{ReadCommand, StreamRead},
 };

@@ -32,6 +32,8 @@ mod pipeline;
 mod replies;
 pub(crate) mod request;
 mod runs;
+#[cfg(test)]
+mod serial_order_tests;
 mod serve;
 pub(crate) mod slow_runs;
 mod socket;

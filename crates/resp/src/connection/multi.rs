@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::{RejectionReason, Reservation, Session};
+use kvstore_service::{MissingKeyWatch, RejectionReason, Reservation, Session};
 use kvstore_types::{
-    Key,
+    Key, Revision,
     limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
 };
 
 use super::{request::RespRequest, runs::RunNeeds};
 use crate::{
     error::CommandError,
-    execution::operation::{KeyRevisions, Operation},
+    execution::operation::{Operation, Watch},
     handler::{
         call::CommandCall,
         command::CommandResult,
@@ -62,7 +62,8 @@ struct OpenBlock {
 
 /// The keys passed to `WATCH`, each with its revision at that time.
 struct WatchedKeys {
-    keys: KeyRevisions,
+    keys: Vec<(Key, Option<Revision>)>,
+    missing: Option<MissingKeyWatch>,
     /// Whether a `WATCH` failed. The client may already have sent its transaction, which must not
     /// run without the check.
     has_failed: bool,
@@ -154,12 +155,14 @@ impl MultiState {
             ));
         }
 
-        let watched_keys = match watched {
+        let watch = match watched {
             Some(watched) if watched.has_failed => return Ok(EndedBlock::WatchFailed),
-            Some(watched) => watched.keys,
-            None => Vec::new(),
+            Some(watched) => {
+                Watch { revisions: watched.keys, missing: watched.missing.map(Arc::new) }
+            }
+            None => Watch::default(),
         };
-        Ok(EndedBlock::Runnable(Operation::Exec(calls, watched_keys), reservation))
+        Ok(EndedBlock::Runnable(Operation::Exec(calls, watch), reservation))
     }
 
     /// Returns the error for a rejected command. This aborts an open block, and a rejected
@@ -217,12 +220,12 @@ impl MultiState {
         let keys: Vec<Key> =
             names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
         let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
-        let revisions = session.revisions(&keys).await?;
-
         let is_reserved = watched.reservation.grow(bytes as u64);
         if !is_reserved {
             return Err(waiting_commands_full());
         }
+
+        let revisions = session.watch_keys(&keys, &mut watched.missing).await?;
         watched.keys.extend(revisions);
         watched.counted.add(keys);
         watched.has_failed = had_failed;
@@ -239,7 +242,13 @@ impl MultiState {
             let reservation = budget.empty_reservation();
             let activity = Arc::clone(&client.activity);
             let counted = CountedWatches::new(Arc::clone(&node.watches), activity);
-            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation, counted })
+            Box::new(WatchedKeys {
+                keys: Vec::new(),
+                missing: None,
+                has_failed: false,
+                reservation,
+                counted,
+            })
         })
     }
 }

@@ -118,7 +118,8 @@ impl CommandRun {
         if spec.uses_store() {
             self.first_use_of_store.get_or_insert(request.table_index);
         }
-        if spec.kind == CommandKind::Write {
+        // A large `DEL` checks its size before it reserves memory (`removals/bulk_delete.rs`).
+        if spec.kind == CommandKind::Write && !spec.deletes_in_bulk(request.argument_ranges.len()) {
             self.written_keys += keys;
         }
         if spec.may_write() {

@@ -20,7 +20,7 @@ use super::{
     operation::{CommandResults, Operation, Operations},
     patches::{apply_patch, equivalent_patch},
     reads::{ReadSlice, Reader, SliceOutput, may_succeed_alone},
-    removals::{delete_in_batches, remove_in_batches},
+    removals::{delete_many_keys, remove_in_batches},
     shards::count_sharing_commit,
     transaction::TransactionPlan,
     work_stack::{ExecutionMode, PendingWork, WorkStack},
@@ -117,7 +117,9 @@ impl<'a> Executor<'a> {
     fn needs_transaction(&self, operation: &Operation) -> bool {
         match operation {
             Operation::Command(call) => call.may_write(),
-            Operation::Exec(calls, watched) => !self.can_run_block_as_read(calls, watched.len()),
+            Operation::Exec(calls, watch) => {
+                !self.can_run_block_as_read(calls, watch.revisions.len())
+            }
         }
     }
 
@@ -204,12 +206,12 @@ impl<'a> Executor<'a> {
         is_disconnected: DisconnectCheck<'_>,
     ) -> Progress {
         if let Some(call) = operations.single_call()
-            && call.deletes_in_batches()
+            && call.is_bulk_deletion()
         {
-            // Earlier batches stay applied if a later one is rejected.
+            // A flush can be partly applied before it has a result.
             self.may_have_written = true;
             let Self { context, client, abandonment, .. } = self;
-            let deletion = delete_in_batches(*context, client, call, abandonment, is_disconnected);
+            let deletion = delete_many_keys(*context, client, call, abandonment, is_disconnected);
             return Progress::one(Box::pin(deletion).await);
         }
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_service::{DeclaredKeys, ReadRequirement, RejectionReason};
+use kvstore_service::{DeclaredKeys, MissingKeyWatch, ReadRequirement, RejectionReason};
 use kvstore_types::{Key, Revision};
 use smallvec::SmallVec;
 
@@ -24,13 +24,26 @@ use crate::{
     protocol::reply::Reply,
 };
 
-pub(crate) type KeyRevisions = Vec<(Key, Option<Revision>)>;
+/// The keys passed to `WATCH`.
+#[derive(Clone, Default)]
+pub(crate) struct Watch {
+    /// Each key with its revision at that time.
+    pub(crate) revisions: Vec<(Key, Option<Revision>)>,
+    /// Set if a key was missing. This belongs to the client's node, so the block must run there.
+    pub(crate) missing: Option<Arc<MissingKeyWatch>>,
+}
+
+/// Why a `MULTI` block has no effect.
+enum BlockFailure {
+    WatchedKeyWritten,
+    Error(CommandError),
+}
 
 #[derive(Clone)]
 pub(crate) enum Operation {
     Command(CommandCall),
     /// The commands between `MULTI` and `EXEC`, with the watched keys.
-    Exec(Vec<CommandCall>, KeyRevisions),
+    Exec(Vec<CommandCall>, Watch),
 }
 
 /// Consecutive operations of one client. Cloning and splitting them is cheap.
@@ -62,7 +75,11 @@ impl Operation {
     }
 
     pub(crate) fn watched(&self) -> &[(Key, Option<Revision>)] {
-        if let Self::Exec(_, watched) = self { watched } else { &[] }
+        if let Self::Exec(_, watch) = self { &watch.revisions } else { &[] }
+    }
+
+    pub(crate) const fn watches_missing_key(&self) -> bool {
+        matches!(self, Self::Exec(_, Watch { missing: Some(_), .. }))
     }
 
     pub(crate) const fn is_exec(&self) -> bool {
@@ -87,7 +104,7 @@ impl Operation {
 
         match self {
             Self::Command(call) => run_call(context, call, wire_bytes),
-            Self::Exec(calls, watched) => run_exec(context, calls, watched, wire_bytes),
+            Self::Exec(calls, watch) => run_exec(context, calls, watch, wire_bytes),
         }
     }
 }
@@ -150,13 +167,13 @@ impl Deref for Operations {
 fn run_exec(
     context: &mut CommandContext<'_>,
     calls: &[CommandCall],
-    watched: &KeyRevisions,
+    watch: &Watch,
     wire_bytes: &mut usize,
 ) -> CommandResult {
     // `hashes` caches the edits of earlier commands. Write those edits to the view first, because
     // they must affect `WATCH` and must survive a rollback.
     context.state.hashes.write_all(context.view)?;
-    for (key, revision) in watched {
+    for (key, revision) in &watch.revisions {
         if !context.view.is_unchanged(key, *revision)? {
             return Ok(Reply::NullArray);
         }
@@ -164,13 +181,36 @@ fn run_exec(
 
     let client_before = Arc::clone(context.client);
     let audits_before = context.state.effects.audit_count();
-    let result = context.atomically(|context| run_queued_calls(context, calls, wire_bytes));
-    if result.is_err() {
+    let result = context.atomically(|context| {
+        check_missing_keys(context, watch)?;
+        let reply = run_queued_calls(context, calls, wire_bytes).map_err(BlockFailure::Error)?;
+
+        // An undeclared key is read later than the check, and may show what has followed a write.
+        if watch.missing.is_some() && calls.iter().any(CommandCall::may_block) {
+            check_missing_keys(context, watch)?;
+        }
+        Ok(reply)
+    });
+
+    result.or_else(|failure| {
         context.state.hashes.discard();
         context.state.effects.drop_audits_after(audits_before);
         *context.client = client_before;
+        match failure {
+            BlockFailure::WatchedKeyWritten => Ok(Reply::NullArray),
+            BlockFailure::Error(error) => Err(error),
+        }
+    })
+}
+
+/// Fails if a watched key that is missing has existed in the meantime.
+fn check_missing_keys(context: &mut CommandContext<'_>, watch: &Watch) -> Result<(), BlockFailure> {
+    let Some(missing) = &watch.missing else { return Ok(()) };
+    match context.view.has_seen_write(missing) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(BlockFailure::WatchedKeyWritten),
+        Err(error) => Err(BlockFailure::Error(error.into())),
     }
-    result
 }
 
 /// Returns the array of the calls' replies, including the errors that affect only one call.

@@ -11,7 +11,6 @@ use crate::{
         command::CommandSpec,
         properties::{CommandFlag, CommandKind},
     },
-    limits::RUN_KEYS_MAX,
 };
 
 /// Copying this many bytes counts as one [step](CommandCall::steps).
@@ -47,11 +46,10 @@ impl CommandCall {
         self.spec.may_block() || self.spec.reads_undeclared_keys(&self.arguments)
     }
 
-    /// Returns whether the call needs several commits if it runs outside a transaction.
-    pub(crate) fn deletes_in_batches(&self) -> bool {
-        let is_large_delete =
-            self.spec.has(CommandFlag::Deletes) && self.arguments.len() > RUN_KEYS_MAX;
-        self.spec.kind == CommandKind::Flush || is_large_delete
+    /// Returns whether the call deletes so many keys that it has its own way to run if it is not part
+    /// of a transaction.
+    pub(crate) fn is_bulk_deletion(&self) -> bool {
+        self.spec.kind == CommandKind::Flush || self.spec.deletes_in_bulk(self.len_with_name())
     }
 
     /// Returns the database that is selected after the call.

@@ -82,7 +82,7 @@ pub(crate) enum CommandFlag {
     RemovesRange,
     /// Adds no key or element, so it is accepted on a full disk.
     OnlyRemoves,
-    /// Deletes its keys, in batches if there are many.
+    /// Deletes its keys, without reading them if there are many.
     Deletes,
     /// Flushes all databases.
     AllDatabases,

@@ -11,6 +11,7 @@ use crate::{
         command::CommandSpec,
         properties::{CommandFlag, CommandKind, ConnectionAction, KeyPositions},
     },
+    limits::RUN_KEYS_MAX,
     node::client::ClientSettings,
 };
 
@@ -61,6 +62,12 @@ impl CommandSpec {
         use CommandKind::{CrossDb, Get, Plain, Read, Script, Write};
         matches!(self.kind, Plain | Get | Read | Write | CrossDb | Script)
             && !self.has(CommandFlag::NodeLocal)
+    }
+
+    /// Returns whether a call with this number of arguments, including the command name, deletes more
+    /// keys than a run can have.
+    pub(crate) const fn deletes_in_bulk(&self, arguments: usize) -> bool {
+        self.has(CommandFlag::Deletes) && arguments > RUN_KEYS_MAX + 1
     }
 
     /// Fails if the command would flush database 0 for a client that may not do so.

@@ -44,6 +44,7 @@ pub(crate) struct ClientSettings {
     /// Whether the client may flush database 0. For commands that arrive over HTTP, this is only
     /// true if the token has the `admin` permission.
     pub(crate) may_flush_db0: bool,
+    pub(crate) is_over_http: bool,
     /// The password from the last successful `AUTH`. `user` is the name of that token.
     pub(crate) token: Option<Box<[u8]>>,
     pub(crate) user: Box<str>,
@@ -104,6 +105,7 @@ impl ClientSettings {
             tracking: None,
             has_large_reads: false,
             may_flush_db0: true,
+            is_over_http: false,
             token: None,
             user: Box::default(),
             name: Box::default(),

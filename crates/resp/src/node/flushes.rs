@@ -1,4 +1,4 @@
-//! Tracks the flushes that run outside a transaction, so that waiting flushes share their work.
+//! Tracks the flushes that are too large for one transaction, so that waiting flushes share their work.
 //!
 //! A *pass* lists the keys once, and deletes them in batches (`execution/removals/flush_task.rs`). A flush
 //! cannot join a running pass, which may have gone past keys that were written since. All flushes
@@ -8,7 +8,7 @@
 use std::{collections::hash_map::Entry, sync::Arc};
 
 use foldhash::HashMap;
-use kvstore_service::{Caller, DeletionAudit};
+use kvstore_service::{Caller, DeletionAudit, FlushStart};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -20,6 +20,8 @@ pub(crate) type PassResult = Option<Result<(), CommandError>>;
 pub(crate) struct FlushPass {
     pub(crate) caller: Arc<Caller>,
     pub(crate) databases: Vec<DatabaseNumber>,
+    /// The start of the last flush. The pass spares the keys that were created since.
+    pub(crate) start: FlushStart,
     /// The audit lines name the client of the first flush.
     pub(crate) audit: DeletionAudit,
     pub(crate) result: watch::Sender<PassResult>,
@@ -56,7 +58,9 @@ impl Flushes {
         let target = pass.target();
         match self.0.lock().entry(target) {
             Entry::Occupied(mut running) => {
+                let start = pass.start;
                 let waiting = running.get_mut().get_or_insert(pass);
+                waiting.start = waiting.start.max(start);
                 (waiting.result.subscribe(), None)
             }
             Entry::Vacant(idle) => {

@@ -38,8 +38,9 @@ use crate::node::{
 /// The settings that only concern the Redis protocol.
 #[derive(Debug, Clone, Copy)]
 pub struct RespSettings {
-    /// Whether to reject the commands that would flush database 0.
-    pub protects_db0: bool,
+    /// Whether to reject the commands that would flush database 0. By default, only the Redis port
+    /// rejects them.
+    pub protects_db0: Option<bool>,
     /// The connection limit that `INFO` reports.
     pub connections_max: usize,
 }

@@ -10,13 +10,19 @@
 //! `PUBLISH` on a node of an earlier version. A transaction that only wants to store such a key
 //! adds the *silence marker* to its batch. Subscribers then skip the batch's ordinary keys.
 
+use std::sync::LazyLock;
+
 use kvstore_types::{ChangeEvent, Entry, Item, Key, Mutation, Revision, Ttl, Value};
 
 pub(crate) use super::message_keys::{PREFIX, is_reserved};
 use super::{
     channel::Channel,
-    message_keys::{RESERVED_SUFFIX, SILENCE_MARKER, split_mark},
+    message_keys::{LISTING_MARKER_TEXT, RESERVED_SUFFIX, SILENCE_MARKER, split_mark},
 };
+
+/// The key at which transactions that list keys conflict (`transactions/view/listings.rs`).
+pub(crate) static LISTING_MARKER: LazyLock<Key> =
+    LazyLock::new(|| Key::new(LISTING_MARKER_TEXT).expect("the constant is a valid key"));
 
 /// Puts the messages of each batch into the order in which they were published. This is for stores
 /// that report the changes of a batch in key order.

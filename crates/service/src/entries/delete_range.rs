@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use kvstore_storage::{ReservedRead, SpaceClass, long_work};
-use kvstore_types::{
-    Consistency, Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch,
-};
+use kvstore_types::{Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch};
 
 use crate::{
-    DeletionAudit, Permission, ServiceError, Session, entries::read_range::page::read_page,
+    DeletionAudit, Permission, ServiceError, Session,
+    entries::read_range::page::{PageSource, read_page_from},
     service::BatchWriteOutcome,
 };
 
@@ -36,7 +35,7 @@ impl Session<'_> {
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
         let audit =
             DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
-        let result = self.delete_page(&query, |_| true, &audit).await?;
+        let result = self.delete_page(&query, &audit).await?;
 
         if result.deleted == 0 {
             audit.log_without_keys();
@@ -44,25 +43,21 @@ impl Session<'_> {
         Ok(result)
     }
 
-    /// Lists one page, and atomically deletes those of its keys that `includes` accepts.
-    ///
-    /// # Errors
-    /// Fails if a permission is missing or the store fails.
-    pub async fn delete_listed(
-        &self,
-        query: &RangeQuery,
-        includes: impl Fn(&Key) -> bool,
-        audit: &DeletionAudit,
-    ) -> Result<DeletedRange, ServiceError> {
-        self.caller.check_range(Permission::Read, &query.range)?;
-        self.delete_page(query, includes, audit).await
-    }
-
-    /// Deletes at most one batch of keys, logs those that existed, and returns their number.
+    /// Deletes keys in one commit, logs those that existed, and returns their number.
     ///
     /// # Errors
     /// Fails if a permission is missing or the store fails.
     pub async fn delete_keys(
+        &self,
+        keys: Vec<Key>,
+        audit: &DeletionAudit,
+    ) -> Result<usize, ServiceError> {
+        // A large batch takes long to build and check, so it must not occupy an async worker.
+        let is_long = keys.len() >= long_work::ITEMS_MIN;
+        long_work::run(|| is_long, Box::pin(self.delete_in_one_batch(keys, audit))).await
+    }
+
+    async fn delete_in_one_batch(
         &self,
         keys: Vec<Key>,
         audit: &DeletionAudit,
@@ -77,12 +72,10 @@ impl Session<'_> {
     async fn delete_page(
         &self,
         query: &RangeQuery,
-        includes: impl Fn(&Key) -> bool,
         audit: &DeletionAudit,
     ) -> Result<DeletedRange, ServiceError> {
         let ReservedRead { value: mut page, reservation: _reservation } =
-            read_page(&*self.store, query, Consistency::Linearizable).await?;
-        page.entries.retain(|entry| includes(&entry.key));
+            read_page_from(PageSource::Retained(&*self.store), query).await?;
         let next = page.next.take();
 
         // A large batch takes long to build and check, so it must not occupy an async worker.

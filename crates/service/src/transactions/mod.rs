@@ -56,6 +56,7 @@ mod concurrent_reads;
 mod direct_writes;
 #[cfg(test)]
 mod fence_tests;
+mod flush_steps;
 mod group;
 mod key_locks;
 pub(crate) mod leader_locks;
@@ -73,12 +74,15 @@ mod tests;
 mod threads;
 mod transaction;
 mod view;
+mod watches;
 
 pub use self::{
     commit_revisions::CommitRevisions,
+    flush_steps::FlushStart,
     manager::TransactionManager,
     reads::{InlineRead, ReadObstacle},
     spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
     threads::ReadPool,
     view::{KeyExpiry, TransactionValue, TransactionView, ViewError},
+    watches::MissingKeyWatch,
 };

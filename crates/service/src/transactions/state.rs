@@ -4,7 +4,7 @@
 //! transactions that hold its keys. The batch of a follower that has borrowed the locks passes
 //! without waiting.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use kvstore_storage::WriteGate;
@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     key_locks::KeyLocks, leader_locks::LentLocks, manager::Arrivals,
     returning_clients::ReturningClients, threads::ThreadPools, transaction::BoxedTransaction,
+    watches::WatchedKeys,
 };
 use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
 
@@ -24,6 +25,7 @@ pub(crate) struct TransactionState {
     pub(super) arrivals: Arrivals,
     pub(super) returning: ReturningClients,
     pub(super) lent: LentLocks,
+    pub(super) watches: Arc<WatchedKeys>,
     /// Canceled near the end of a shutdown, after which no write waits for a lock.
     closed: CancellationToken,
 }

@@ -14,6 +14,7 @@ pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
 pub(crate) mod destination;
 pub(crate) mod key_lock;
+pub(crate) mod last_writes;
 pub(crate) mod maintenance;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -28,7 +29,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClientPresence, ClusterNode, Destination, Maintenance, SkippedTime, SpaceClass,
+    ClientPresence, ClusterNode, Destination, LastWrites, Maintenance, SkippedTime, SpaceClass,
     StoreCapabilities, StoreKeyLock, StoreSnapshot, StoreStatus, error::StoreError,
     memory::budget::ReservedRead,
 };
@@ -216,6 +217,23 @@ pub trait Store: Send + Sync + 'static {
         self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
     }
 
+    /// Like a linearizable [`Store::read_range`], but also returns the expired entries that could
+    /// become visible again because the clock may be wrong.
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    /// Returns when keys were last written, even if they are missing now (contract clause C39).
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotSupported`] if the store keeps no trace of deleted keys.
+    async fn read_last_writes(&self, _keys: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(StoreError::NotSupported("this store keeps no trace of deleted keys"))
+    }
+
     /// Returns the time that the store clock has jumped over, for as long as the clock could still
     /// move back and make expired entries visible again. A store reports this before its clock
     /// jumps, and until after it has moved back. This is cheap.
@@ -313,6 +331,19 @@ fn visit_all(entries: ReservedRead<Vec<Option<Entry>>>, visit: &mut ValueVisitor
 impl dyn Store {
     pub fn is_follower(&self) -> bool {
         self.cluster().is_some_and(ClusterNode::is_follower)
+    }
+
+    /// Waits until this node has every write that any node has acknowledged.
+    ///
+    /// # Errors
+    /// Fails if a cluster node cannot reach its leader.
+    pub async fn pass_read_barrier(&self) -> Result<(), StoreError> {
+        if self.cluster().is_some() {
+            // A linearizable read of any key makes the node apply the leader's log.
+            let any_key = Key::of_access_document();
+            self.read(&any_key, Projection::Header, Consistency::Linearizable).await?;
+        }
+        Ok(())
     }
 
     pub fn supports_collections(&self) -> bool {

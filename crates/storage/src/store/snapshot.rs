@@ -13,6 +13,15 @@ pub trait StoreSnapshot: Send + Sync {
     async fn read_many(&self, keys: &[Key])
     -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
 
+    /// See [`Store::read_values_and_headers`](crate::Store::read_values_and_headers).
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        _value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_many(keys).await
+    }
+
     /// Reads one page of a range. Values above 4 KiB may be omitted.
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError>;
 }

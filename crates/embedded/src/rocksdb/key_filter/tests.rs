@@ -93,7 +93,7 @@ fn snapshot_keeps_keys_that_a_new_filter_lacks() {
     storage.key_filter.rebuild(&storage.db, 1_024, &StopSignal::default()).expect("intact");
     assert!(storage.key_filter.excludes(key(0).as_bytes()));
     for keys in [&[key(0)][..], &[key(0), key(1)]] {
-        assert!(snapshot.get_many(keys).unwrap().value.iter().all(Option::is_some));
+        assert!(snapshot.get_many(keys, keys.len()).unwrap().value.iter().all(Option::is_some));
     }
 }
 

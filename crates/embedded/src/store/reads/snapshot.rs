@@ -35,9 +35,17 @@ impl StoreSnapshot for SnapshotReader {
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, keys.len()).await
+    }
+
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let snapshot = Arc::clone(&self.snapshot);
         let keys = keys.to_vec();
-        self.threads.run(reserved_bytes, move || snapshot.get_many(&keys)).await
+        self.threads.run(reserved_bytes, move || snapshot.get_many(&keys, value_count)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {

@@ -3,6 +3,7 @@
 
 mod deployment;
 mod expired_fields;
+mod hidden_keys;
 mod probation;
 
 use std::{path::Path, thread};

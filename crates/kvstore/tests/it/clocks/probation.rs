@@ -55,7 +55,7 @@ impl ShiftedNode {
     }
 
     /// Changes the system clock of the running server, and waits until the store clock follows.
-    fn shift(&self, error: i64) {
+    pub(super) fn shift(&self, error: i64) {
         self.faults.shift_clock(error);
         eventually("the store clock follows", || {
             let ttl = self.query(&format!("SET probe 1 EXAT {}; TTL probe", now() + 9 * DAY));

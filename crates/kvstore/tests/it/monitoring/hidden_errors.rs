@@ -23,7 +23,7 @@ fn each_problem_is_logged_once_with_its_setting() {
             "exceed max_body_bytes",
         ),
         (other, format!("RPUSH k {}", text(12 << 20)), "raise --memory-mb"),
-        (other, "FLUSHALL".into(), "disabled by --redis-protect-db0"),
+        (other, "SET k 1; FLUSHALL".into(), "--redis-protect-db0=false"),
         (other, "SELECT 16".into(), "DB index"),
         (other, format!("GET {}", text(2 << 20)), "keys can have at most"),
         (other, format!("KEYS {}", text(1 << 20)), "pattern must not exceed"),

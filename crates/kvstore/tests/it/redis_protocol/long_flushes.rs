@@ -3,9 +3,11 @@
 use std::{io::Write, time::Duration};
 
 use kvstore_testkit::Faults;
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::{
+    backend::{Backend, test_each_backend},
     cluster_nodes::TestCluster,
     resp_client::{LISTEN, RespClient, assert_starts_with, encode, split_command},
     running::{JSON, ServerProcess, eventually},
@@ -13,15 +15,21 @@ use crate::support::{
 
 const AUDIT_LINE: &str = "deleted a range of keys";
 
-/// Starts a server whose database 0 takes `batches` syncs to flush.
-fn start_filled(batches: usize) -> (ServerProcess, Faults, TempDir) {
+/// A flush of this many keys does not fit into one transaction, even after two of its 23 steps.
+const MANY_KEYS: usize = 230_000;
+
+fn names(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|number| format!("k{number}"))
+}
+
+fn start_filled(keys: usize) -> (ServerProcess, Faults, TempDir) {
     let dir = TempDir::new().expect("a directory");
     let faults = Faults::new(dir.path(), "server");
     let environment = faults.environment().expect("a library");
     let environment =
         environment.each_ref().map(|(name, value)| (*name, value.to_str().expect("UTF-8")));
     let server = ServerProcess::start_with(&dir.path().join("data"), &LISTEN, &environment);
-    RespClient::connect(&server).fill((0..batches * 10_000).map(|number| format!("k{number}")));
+    RespClient::connect(&server).fill(names(keys));
     (server, faults, dir)
 }
 
@@ -33,12 +41,12 @@ fn send(server: &ServerProcess, command: &str) -> RespClient {
 
 #[test]
 fn flush_finishes_after_its_client_has_left() {
-    for command in ["FLUSHDB", "FLUSHALL ASYNC"] {
-        let (server, faults, _dir) = start_filled(6);
+    for (command, keys) in [("FLUSHDB", MANY_KEYS), ("FLUSHALL ASYNC", 100)] {
+        let (server, faults, _dir) = start_filled(keys);
         let mut cache = RespClient::connect(&server);
         cache.query("HELLO 3; CLIENT TRACKING ON");
 
-        faults.slow_syncs(Duration::from_millis(800));
+        faults.break_disk("stall");
         let wire = send(&server, command);
         wire.finish_sending();
         assert_starts_with(&wire.read_to_end(), "-UNKNOWN the client has closed");
@@ -51,20 +59,21 @@ fn flush_finishes_after_its_client_has_left() {
 
 #[test]
 fn flush_over_http_finishes_after_its_client_has_left() {
-    let (server, faults, _dir) = start_filled(6);
+    let (server, faults, _dir) = start_filled(MANY_KEYS);
     faults.slow_syncs(Duration::from_millis(800));
     let mut socket = server.connect();
     let head = format!("POST /kv-store/v1/redis/ HTTP/1.1\r\nHost: localhost\r\n{JSON}");
     write!(socket, "{head}Content-Length: 11\r\n\r\n[\"FLUSHDB\"]").expect("sent");
     server.wait_for(AUDIT_LINE);
     drop(socket);
+    faults.heal_disk();
 
     eventually("no key is left", || RespClient::connect(&server).query("DBSIZE") == ":0");
 }
 
 #[test]
 fn waiting_flushes_share_one_pass_that_sees_the_later_keys() {
-    let (server, faults, _dir) = start_filled(4);
+    let (server, faults, _dir) = start_filled(MANY_KEYS);
     faults.slow_syncs(Duration::from_millis(800));
     let mut first = send(&server, "FLUSHDB");
     server.wait_for(AUDIT_LINE);
@@ -74,7 +83,7 @@ fn waiting_flushes_share_one_pass_that_sees_the_later_keys() {
     assert_eq!(wire.query("SET a 1"), "+OK");
     faults.break_disk("stall");
     let mut retries = [(); 5].map(|()| send(&server, "FLUSHDB"));
-    eventually("all are waiting", || wire.query("CLIENT LIST").matches("cmd=flushdb").count() == 6);
+    eventually("all are waiting", || server.log().matches("so it takes steps").count() == 6);
 
     faults.heal_disk();
     assert_eq!(first.next(), "+OK");
@@ -82,12 +91,12 @@ fn waiting_flushes_share_one_pass_that_sees_the_later_keys() {
     assert_eq!(wire.query("DBSIZE"), ":0");
     // Each batch has a line, and so would a pass that finds nothing.
     let lines = server.stop().matches(AUDIT_LINE).count();
-    assert_eq!(lines, 4 + 1);
+    assert_eq!(lines, 23 + 1);
 }
 
 #[test]
 fn stop_of_the_server_logs_the_flush_that_it_interrupts() {
-    let (server, faults, _dir) = start_filled(12);
+    let (server, faults, _dir) = start_filled(MANY_KEYS);
     faults.slow_syncs(Duration::from_millis(800));
     let wire = send(&server, "FLUSHDB");
     wire.finish_sending();
@@ -101,8 +110,7 @@ fn stop_of_the_server_logs_the_flush_that_it_interrupts() {
 fn flush_outlasts_a_failover() {
     let mut cluster = TestCluster::with_failovers(3).started(&LISTEN);
     let [leader, follower, _] = cluster.roles();
-    let keys = (0..100_000).map(|number| format!("k{number}"));
-    RespClient::connect(cluster.server(leader)).fill(keys);
+    RespClient::connect(cluster.server(leader)).fill(names(MANY_KEYS));
 
     let wire = send(cluster.server(follower), "FLUSHDB");
     cluster.server(follower).wait_for(AUDIT_LINE);
@@ -113,4 +121,65 @@ fn flush_outlasts_a_failover() {
         let reply = RespClient::connect(cluster.server(follower)).try_query("DBSIZE");
         reply.is_ok_and(|reply| reply == ":0")
     });
+}
+
+#[test]
+fn crash_during_a_flush_that_fits_a_transaction_leaves_all_keys_or_none() {
+    let (mut server, faults, dir) = start_filled(100_000);
+    faults.slow_syncs(Duration::from_millis(800));
+    let mut reader = RespClient::connect(&server);
+    let _flushing = send(&server, "FLUSHDB");
+    eventually("the first key is gone", || reader.query("EXISTS k0") == ":0");
+    server.signal(Signal::KILL);
+    server.wait();
+
+    let server = ServerProcess::start(&dir.path().join("data"), &LISTEN);
+    assert_eq!(RespClient::connect(&server).query("DBSIZE"), ":0");
+}
+
+test_each_backend!(
+    larger_flush_deletes_exactly_the_keys_that_existed_at_its_start,
+    smallest_budget_deletes_many_keys,
+);
+
+fn larger_flush_deletes_exactly_the_keys_that_existed_at_its_start(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
+    let mut wire = RespClient::connect(&server);
+    wire.fill(names(MANY_KEYS));
+    assert_eq!(wire.query("MSET z:recreated old z:busy 0"), "+OK");
+
+    let mut flushing = send(&server, "FLUSHDB");
+    eventually("the first key is gone", || wire.query("EXISTS k0") == ":0");
+    assert_eq!(wire.query("DEL z:recreated"), ":1", "the flush has not reached the key yet");
+    assert_eq!(wire.query("SET z:recreated new; INCR z:twice"), "+OK; :1");
+    assert_eq!(wire.query("INCR z:twice"), ":2");
+
+    let mut created = 0;
+    while !flushing.has_reply() {
+        assert_eq!(wire.query(&format!("SET z:new:{created} 1")), "+OK");
+        created += 1;
+        wire.query("SET z:busy 1 XX");
+    }
+    assert_eq!(flushing.next(), "+OK");
+
+    assert_eq!(wire.query("MGET z:recreated z:twice z:busy"), "[new 2 nil]");
+    assert_eq!(wire.query("DBSIZE"), format!(":{}", created + 2));
+}
+
+fn smallest_budget_deletes_many_keys(backend: Backend) {
+    const KEYS: usize = 60_000;
+    let (server, _storage) = backend.start(&[&LISTEN[..], &["--memory-mb", "64"]].concat());
+    let mut wire = RespClient::connect(&server);
+
+    wire.fill(names(KEYS));
+    let all_names = names(KEYS).collect::<Vec<_>>().join(" ");
+    assert_eq!(wire.query(&format!("DEL {all_names}")), format!(":{KEYS}"));
+
+    wire.fill(names(KEYS));
+    let too_many = names(70_000).collect::<Vec<_>>().join(" ");
+    assert_starts_with(
+        &wire.query(&format!("DEL {too_many}")),
+        "-ERR one command can delete at most",
+    );
+    assert_eq!(wire.query("DBSIZE; FLUSHDB; DBSIZE"), format!(":{KEYS}; +OK; :0"));
 }

@@ -20,6 +20,7 @@ mod large_reads;
 mod listings;
 mod long_flushes;
 pub(crate) mod long_names;
+mod one_step;
 mod over_http;
 mod pubsub;
 mod redis_7_4;

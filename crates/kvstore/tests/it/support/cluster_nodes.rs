@@ -25,6 +25,7 @@ impl TestCluster {
     pub(crate) fn new(machines: usize) -> Self {
         let mut cluster = Self::with_failovers(machines);
         cluster.set("KVSTORE_TIME_LIMITS", "long");
+        cluster.set("KVSTORE_REDIS_PROTECT_DB0", "false");
         cluster.set("KVSTORE_ELECTION_TIMEOUT_MS", "5000");
         cluster
     }

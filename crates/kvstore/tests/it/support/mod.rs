@@ -4,6 +4,7 @@ pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
 pub(crate) mod collections;
+pub(crate) mod deployments;
 pub(crate) mod expiring_hashes;
 pub(crate) mod libraries;
 pub(crate) mod list_proxy;

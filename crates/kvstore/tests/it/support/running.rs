@@ -32,6 +32,8 @@ pub(crate) fn kvstore(arguments: &[&str]) -> Command {
     // Disable retries so that a rejected request fails immediately instead of after the timeout.
     // `retries.rs` tests the default behavior.
     command.env("KVSTORE_RETRIES", "0").env("KVSTORE_TIME_LIMITS", "long");
+    // Many tests empty their server between cases. `redis_protocol/flush.rs` tests the default.
+    command.env("KVSTORE_REDIS_PROTECT_DB0", "false");
     command
 }
 

@@ -9,6 +9,7 @@
 //! A row that has just expired does not prove that its key is missing, so each reader confirms the
 //! expiry first (`expiry/mod.rs`).
 
+pub(super) mod last_writes;
 mod queue;
 pub(super) mod range;
 pub(super) mod several_keys;

@@ -85,9 +85,17 @@ impl StoreSnapshot for PostgresSnapshot {
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, keys.len()).await
+    }
+
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let mut connection = self.connection.lock().await;
         let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
-        self.multi_key_reader.read(keys, keys.len(), ReadSource::Snapshot(pooled)).await
+        self.multi_key_reader.read(keys, value_count, ReadSource::Snapshot(pooled)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {

@@ -137,8 +137,9 @@ impl PlannedKey {
         overwritten
     }
 
-    /// Makes the commit write the key in its current state. A key without a row gets `version`.
-    pub(super) fn mark_for_write(&mut self, version: BatchVersion, now: ClockReading) {
+    /// Makes the commit write the key in its current state. A key without a row gets `revision`,
+    /// but no timestamp, because it has not been written (`StoredRow::last_write`).
+    pub(super) fn mark_for_write(&mut self, revision: Revision, now: ClockReading) {
         self.must_write = true;
 
         let has_expired = self.current.is_some_and(|header| !header.is_live(now.at));
@@ -148,8 +149,7 @@ impl PlannedKey {
         }
 
         if self.revision == NO_REVISION {
-            self.revision = version.revision;
-            self.stamp = version.stamp;
+            self.revision = revision;
         }
     }
 

@@ -113,6 +113,7 @@ pub(crate) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let caller = context.view.caller();
     let mut listing = KeyListing::new(caller, Permission::Read, database, &pattern.prefix(), None)?;
 
+    context.view.isolate_listings()?;
     let mut matches = MatchingNames::new(pattern, context);
     while visit_headers(context, &mut listing, |key, content| matches.add_if_live(key, content))?
         == PageRead::Visited

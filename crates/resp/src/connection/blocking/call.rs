@@ -82,8 +82,10 @@ impl BlockingCall {
         let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
         let key_capacity = 0;
         let mut view = session.view(caller, key_capacity);
-        let may_split = false;
-        session.load_view(&mut view, keys.collect(), Consistency::Linearizable, may_split).await?;
+        let is_one_command = true;
+        session
+            .load_view(&mut view, keys.collect(), Consistency::Linearizable, is_one_command)
+            .await?;
 
         for (key, id) in unresolved {
             match Collection::open(&mut view, key, CollectionKind::Stream) {

@@ -50,6 +50,10 @@ impl Affinity {
     /// Returns the node that suits a transaction. Affinities are ordered as `Leader`, `LocalFirst`
     /// and `Local`, so taking the maximum lets a single call that prefers this node prevail.
     pub(super) fn of(node: &RespNode, operations: &[Operation], client: &ClientSettings) -> Self {
+        if operations.iter().any(Operation::watches_missing_key) {
+            return Self::Local;
+        }
+
         let expects_large_reads = client.has_large_reads
             && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
         let prefers_this_node = expects_large_reads || is_tracked_locally(operations, client);

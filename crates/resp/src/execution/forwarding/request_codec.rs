@@ -21,7 +21,7 @@ use crate::{
     data::databases::DatabaseNumber,
     execution::{
         forwarding::reply_codec::{INVALID, put_list, take_list},
-        operation::{Operation, Operations},
+        operation::{Operation, Operations, Watch},
         transaction::TransactionPlan,
     },
     handler::{call::CommandCall, run_state::CommandOrigin},
@@ -159,7 +159,7 @@ fn take_operations(
     layout: u8,
     rest: &mut &[u8],
 ) -> Result<Vec<Operation>, DecodeError> {
-    let watched = take_list(rest, |rest| {
+    let revisions = take_list(rest, |rest| {
         let key = Key::from_bytes(rest.take_bytes()?).map_err(|_| INVALID)?;
         // Zero stands for a key that did not exist.
         let revision = rest.take_varint()?.checked_sub(1).map(Revision);
@@ -174,7 +174,7 @@ fn take_operations(
 
     match layout {
         COMMANDS | REMOVAL_BATCH => Ok(calls.into_iter().map(Operation::Command).collect()),
-        EXEC => Ok(vec![Operation::Exec(calls, watched)]),
+        EXEC => Ok(vec![Operation::Exec(calls, Watch { revisions, missing: None })]),
         _ => Err(INVALID),
     }
 }

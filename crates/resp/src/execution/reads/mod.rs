@@ -103,9 +103,8 @@ impl Reader {
             operations.keys(client.database, |operation| failures.error_for(operation).is_none());
 
         let view = self.view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
-        // The keys of a single command may be read separately if one snapshot cannot hold them.
-        let may_split = single.is_some();
-        Ok(session.load_view(view, keys, consistency, may_split).await?)
+        let is_one_command = single.is_some();
+        Ok(session.load_view(view, keys, consistency, is_one_command).await?)
     }
 
     /// Runs a slice on a thread, which needs its own copy of the inputs.

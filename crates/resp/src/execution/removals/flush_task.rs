@@ -1,26 +1,31 @@
-//! Runs `FLUSHDB` and `FLUSHALL` outside a transaction. A flush of many keys takes longer than
+//! Runs `FLUSHDB` and `FLUSHALL` as commands of their own. A flush of many keys takes longer than
 //! clients wait, so it has its own task and session, and finishes even if its client leaves.
 //!
-//! Keys are deleted in unconditional batches, so keys that expire concurrently cause no conflicts.
+//! A flush first tries one transaction. If it has too many keys for that, or other writes keep
+//! overtaking it, it becomes a [pass](crate::node::flushes) that deletes one page at a time.
 
 use std::{sync::Arc, time::Duration};
 
 use kvstore_service::{Caller, DeletedRange, DeletionAudit, ResourceDemand, Session};
-use kvstore_types::{KeyRange, Projection, RangeQuery, limits::BATCH_ITEMS_MAX};
+use kvstore_types::{Key, Projection, RangeQuery, limits::BATCH_ITEMS_MAX};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
 use crate::{
-    commands::flushed_databases,
-    data::listing::KeyListing,
+    commands::{DB0_PROTECTED, flush_audit, flushed_databases, is_protected},
+    data::{databases::DatabaseNumber, listing::KeyListing},
     error::CommandError,
+    execution::{
+        RunContext, fallback::TransactionOutcome, operation::Operations,
+        transaction::TransactionPlan,
+    },
     handler::{call::CommandCall, command::CommandResult, properties::CommandFlag},
-    limits::FLUSH_RETRY_TIME_MAX,
+    limits::{FLUSH_RETRIES_MAX, FLUSH_RETRY_TIME_MAX, SCAN_KEYS_MIN},
     node::{
         client::ClientSettings,
-        flushes::{FlushPass, FlushTarget},
+        flushes::{FlushPass, FlushTarget, PassResult},
         state::RespNode,
     },
     protocol::reply::Reply,
@@ -34,25 +39,122 @@ const INTERRUPTED: CommandError =
 pub(super) async fn flush(
     node: &Arc<RespNode>,
     caller: &Arc<Caller>,
-    client: &ClientSettings,
+    client: &Arc<ClientSettings>,
     call: &CommandCall,
 ) -> CommandResult {
-    let is_all = call.spec.has(CommandFlag::AllDatabases);
-    let databases = flushed_databases(is_all, &call.arguments, client.database, node.settings)?;
-    let range = KeyRange::prefix(if is_all { "" } else { client.database.prefix() });
-    let audit = DeletionAudit::new(caller, client.peer, call.spec.name, Some(&range))
-        .in_database((!is_all).then_some(client.database.number()));
-
-    let result = watch::Sender::default();
-    let pass = FlushPass { caller: Arc::clone(caller), databases, audit, result };
-    let (mut result, first_pass) = node.flushes.submit(pass);
-    if let Some(pass) = first_pass {
-        let target = pass.target();
-        tokio::spawn(FlushTask { node: Arc::clone(node), target, pass: Some(pass) }.run());
-    }
+    let flush = Flush {
+        node: Arc::clone(node),
+        caller: Arc::clone(caller),
+        client: Arc::clone(client),
+        call: call.clone(),
+    };
+    let begun = tokio::spawn(flush.begin()).await.map_err(|_| INTERRUPTED)?;
+    let Some(mut result) = begun? else { return Ok(Reply::OK) };
 
     let ended = result.wait_for(Option::is_some).await.map_err(|_| INTERRUPTED)?;
     ended.clone().unwrap_or(Err(INTERRUPTED)).map(|()| Reply::OK)
+}
+
+struct Flush {
+    node: Arc<RespNode>,
+    caller: Arc<Caller>,
+    client: Arc<ClientSettings>,
+    call: CommandCall,
+}
+
+impl Flush {
+    /// Returns the result of the pass that continues the flush, or `None` if it is complete.
+    async fn begin(self) -> Result<Option<watch::Receiver<PassResult>>, CommandError> {
+        let Self { node, caller, client, call } = &self;
+        let is_all = call.spec.has(CommandFlag::AllDatabases);
+        let mut databases = flushed_databases(is_all, &call.arguments, client.database)?;
+        let audit = flush_audit(is_all, caller, client);
+
+        let session = enter(node, caller)?;
+        let start = session.start_flush().await?;
+        if let Some(deleted) = self.try_one_transaction(&session).await? {
+            finish(node, caller, &audit, deleted);
+            return Ok(None);
+        }
+
+        // The transaction may have ended before it has looked at a protected database.
+        if let Some(protected) = databases.first()
+            && is_protected(*protected, node.settings, client)
+        {
+            check_empty(&session, caller, *protected).await?;
+            databases.remove(0);
+        }
+
+        let result = watch::Sender::default();
+        let pass = FlushPass { caller: Arc::clone(caller), databases, start, audit, result };
+        let (result, first_pass) = node.flushes.submit(pass);
+        tracing::info!(
+            by = caller.name(),
+            "a flush does not fit one transaction, so it takes steps"
+        );
+        if let Some(pass) = first_pass {
+            let target = pass.target();
+            tokio::spawn(FlushTask { node: Arc::clone(node), target, pass: Some(pass) }.run());
+        }
+        Ok(Some(result))
+    }
+
+    /// Returns the number of deleted keys, or `None` if the flush needs several steps.
+    async fn try_one_transaction(
+        &self,
+        session: &Session<'_>,
+    ) -> Result<Option<usize>, CommandError> {
+        let context = RunContext { node: &self.node, session, caller: &self.caller };
+        let plan = TransactionPlan::new(Operations::one(self.call.clone()), FLUSH_RETRIES_MAX);
+
+        let result = match plan.execute(context, &mut Arc::clone(&self.client)).await {
+            TransactionOutcome::Committed(mut done)
+            | TransactionOutcome::PartlyRemoved(mut done, _) => {
+                done.results.pop().unwrap_or(Err(INTERRUPTED))
+            }
+            TransactionOutcome::NotApplied(_) => return Ok(None),
+            TransactionOutcome::Failed(error) => Err(error),
+        };
+
+        match result {
+            Ok(Reply::Integer(deleted)) => Ok(Some(deleted as usize)),
+            Ok(_) => Err(INTERRUPTED),
+            Err(error) if error.is_resource_exhaustion() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+async fn check_empty(
+    session: &Session<'_>,
+    caller: &Caller,
+    database: DatabaseNumber,
+) -> Result<(), CommandError> {
+    let mut listing = KeyListing::for_flush(caller, database)?;
+    while let Some(query) = listing.query(SCAN_KEYS_MIN, Projection::Header) {
+        let page = session.list_flushed_keys(&query).await?;
+        if page.value.entries.iter().any(|entry| listing.includes(&entry.key)) {
+            return Err(DB0_PROTECTED);
+        }
+        listing.advance(page.value.next)?;
+    }
+    Ok(())
+}
+
+/// Returns a session for a command that has already passed the rate limit and the overload checks.
+fn enter<'a>(node: &'a RespNode, caller: &'a Caller) -> Result<Session<'a>, CommandError> {
+    let metered_commands = 0;
+    let (session, _) = node.service.enter_run(caller, metered_commands, ResourceDemand::Control)?;
+    Ok(session)
+}
+
+fn finish(node: &RespNode, caller: &Caller, audit: &DeletionAudit, deleted: usize) {
+    if deleted == 0 {
+        audit.log_without_keys();
+    }
+    // The change feed reports each deleted key too, but clients expect this message.
+    node.tracker.table.lock().invalidate_everything();
+    node.keyspace.forget_if_emptied(caller, deleted);
 }
 
 /// Runs the passes of one target until none is waiting.
@@ -94,10 +196,7 @@ struct PassRun<'a> {
 impl PassRun<'_> {
     async fn delete_all(&mut self) -> Result<(), CommandError> {
         let FlushPass { caller, databases, .. } = self.pass;
-        // The command itself has already passed the rate limit and the overload checks.
-        let metered_commands = 0;
-        let (session, _) =
-            self.node.service.enter_run(caller, metered_commands, ResourceDemand::Control)?;
+        let session = enter(self.node, caller)?;
 
         for database in databases {
             let mut listing = KeyListing::for_flush(caller, *database)?;
@@ -118,10 +217,11 @@ impl PassRun<'_> {
         listing: &KeyListing,
         query: &RangeQuery,
     ) -> Result<DeletedRange, CommandError> {
+        let FlushPass { caller, start, audit, .. } = self.pass;
         let give_up_at = Instant::now() + FLUSH_RETRY_TIME_MAX;
         loop {
-            let deleting =
-                session.delete_listed(query, |key| listing.includes(key), &self.pass.audit);
+            let includes = |key: &Key| listing.includes(key);
+            let deleting = session.flush_page(caller, query, includes, *start, audit);
             let error: CommandError = match deleting.await {
                 Ok(page) => return Ok(page),
                 Err(error) => error.into(),
@@ -140,18 +240,17 @@ impl PassRun<'_> {
         self.deleted == 0 && !self.pass.result.is_closed()
     }
 
-    fn report(&self, result: Result<(), CommandError>) {
+    fn report(&self, mut result: Result<(), CommandError>) {
         match &result {
-            Ok(()) => {
-                if self.deleted == 0 {
-                    self.pass.audit.log_without_keys();
-                }
-                // The change feed reports each deleted key too, but clients expect this message.
-                self.node.tracker.table.lock().invalidate_everything();
-                self.node.keyspace.forget_if_emptied(&self.pass.caller, self.deleted);
-            }
+            Ok(()) => finish(self.node, &self.pass.caller, &self.pass.audit, self.deleted),
             Err(_) if self.can_simply_fail() => {}
-            Err(error) => log_unfinished(self.pass, &error.clone().into_text()),
+            Err(error) => {
+                let reason = error.clone().into_text();
+                log_unfinished(self.pass, &reason);
+                // Any other code would claim that nothing was applied.
+                result =
+                    Err(format!("UNKNOWN only some of the keys were deleted: {reason}").into());
+            }
         }
         self.pass.result.send_replace(Some(result));
     }

@@ -1,5 +1,5 @@
-//! Removes keys or elements in several transactions, if there are too many for one. Such a removal
-//! is not atomic. The executor decides when it is needed.
+//! Removes many keys or elements. A `DEL` is always one commit. A flush or a trim takes several steps
+//! if it is too large for one transaction.
 
 mod bulk_delete;
 mod flush_task;
@@ -33,7 +33,7 @@ const FLUSH_CONTINUES: CommandError = CommandError::text(
 );
 
 /// Runs a `DEL` of many keys, a `FLUSHDB` or a `FLUSHALL`.
-pub(super) async fn delete_in_batches(
+pub(super) async fn delete_many_keys(
     RunContext { node, session, caller }: RunContext<'_>,
     client: &Arc<ClientSettings>,
     call: &CommandCall,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{ChangesCursor, Consistency, Key, KeyRange, KnownKeys, Projection, Revision};
+use kvstore_types::{ChangesCursor, KeyRange, KnownKeys, Projection, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
@@ -119,12 +119,7 @@ impl Service {
     /// # Errors
     /// Fails if the store has no change feed, or if this node cannot reach its leader or database.
     pub async fn last_committed_record(&self) -> Result<u64, ServiceError> {
-        if self.is_replicated() {
-            // A linearizable read of any key makes this node apply the leader's log.
-            self.store
-                .read(&Key::of_access_document(), Projection::Header, Consistency::Linearizable)
-                .await?;
-        }
+        self.store.pass_read_barrier().await?;
         self.last_record().await
     }
 

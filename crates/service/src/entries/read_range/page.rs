@@ -5,40 +5,73 @@
 //! occupy one contiguous key range. The two [sides](super::sides) of that range are read
 //! separately, so the parts are never scanned.
 
-use kvstore_storage::{ReservedRead, Store, StoreError};
+use kvstore_storage::{ReservedRead, Store, StoreError, StoreSnapshot};
 use kvstore_types::{Consistency, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX};
 
 use super::sides::{RemainingSides, empty_query};
 use crate::change_feed::messages;
 
-/// Reads one page. Ordinary keys rarely sort after the parts, so nearly every page comes from one
-/// side and one snapshot.
+/// Where the entries of a page come from.
+#[derive(Clone, Copy)]
+pub(crate) enum PageSource<'a> {
+    Store(&'a dyn Store, Consistency),
+    /// The store, including the entries that only a wrong clock may be hiding.
+    Retained(&'a dyn Store),
+    Snapshot(&'a dyn StoreSnapshot),
+}
+
+impl PageSource<'_> {
+    async fn read_range(self, query: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
+        match self {
+            Self::Store(store, consistency) => store.read_range(query, consistency).await,
+            Self::Retained(store) => store.read_retained_range(query).await,
+            Self::Snapshot(snapshot) => snapshot.read_range(query).await,
+        }
+    }
+
+    /// The first read brings any local data as far up to date as its consistency requires.
+    fn after_first_read(self) -> Self {
+        match self {
+            Self::Store(store, _) if store.capabilities().store_wide_order => {
+                Self::Store(store, Consistency::Stale)
+            }
+            source => source,
+        }
+    }
+}
+
 pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
     consistency: Consistency,
 ) -> Result<ReservedRead<Page>, StoreError> {
+    read_page_from(PageSource::Store(store, consistency), query).await
+}
+
+/// Reads one page. Ordinary keys rarely sort after the parts, so nearly every page comes from one
+/// side and one snapshot.
+pub(crate) async fn read_page_from(
+    source: PageSource<'_>,
+    query: &RangeQuery,
+) -> Result<ReservedRead<Page>, StoreError> {
     let (first, second) = match RemainingSides::of(query) {
-        RemainingSides::Neither => return store.read_range(&empty_query()?, consistency).await,
-        RemainingSides::One(side) => return read_without_messages(store, &side, consistency).await,
+        RemainingSides::Neither => return source.read_range(&empty_query()?).await,
+        RemainingSides::One(side) => return read_without_messages(source, &side).await,
         RemainingSides::Both { first, second } => (first, second),
     };
 
-    let mut read = read_without_messages(store, &first, consistency).await?;
+    let mut read = read_without_messages(source, &first).await?;
     let is_page_full = read.value.next.is_some();
     if is_page_full {
         return Ok(read);
     }
 
-    // The first read has brought any local data as far up to date as `consistency` requires.
-    let has_local_data = store.capabilities().store_wide_order;
-    let consistency = if has_local_data { Consistency::Stale } else { consistency };
-
+    let source = source.after_first_read();
     let Some(last_key) = read.value.entries.last().map(|entry| entry.key.clone()) else {
         // The first side has no keys.
-        return read_without_messages(store, &second, consistency).await;
+        return read_without_messages(source, &second).await;
     };
-    if has_no_keys(store, &second, consistency).await? {
+    if has_no_keys(source, &second).await? {
         return Ok(read);
     }
 
@@ -46,19 +79,17 @@ pub(crate) async fn read_page(
     read.value.next = Some(last_key);
     let limit = query.limit.clamp(1, PAGE_ENTRIES_MAX).saturating_sub(read.value.entries.len());
     if limit > 0 {
-        let more =
-            read_without_messages(store, &RangeQuery { limit, ..second }, consistency).await?;
+        let more = read_without_messages(source, &RangeQuery { limit, ..second }).await?;
         append_if_memory_allows(&mut read, more);
     }
     Ok(read)
 }
 
 async fn read_without_messages(
-    store: &dyn Store,
+    source: PageSource<'_>,
     query: &RangeQuery,
-    consistency: Consistency,
 ) -> Result<ReservedRead<Page>, StoreError> {
-    let mut reserved_page = store.read_range(query, consistency).await?;
+    let mut reserved_page = source.read_range(query).await?;
     let removed = remove_messages(&mut reserved_page.value);
     let is_short_of_entries = removed > 0 && reserved_page.value.next.is_some();
     let can_raise_limit = query.limit < PAGE_ENTRIES_MAX;
@@ -69,9 +100,8 @@ async fn read_without_messages(
     // Messages have used up part of the limit. A page must be one snapshot, so read it again with
     // the largest limit instead of extending it.
     drop(reserved_page);
-    let mut reserved_page = store
-        .read_range(&RangeQuery { limit: PAGE_ENTRIES_MAX, ..query.clone() }, consistency)
-        .await?;
+    let mut reserved_page =
+        source.read_range(&RangeQuery { limit: PAGE_ENTRIES_MAX, ..query.clone() }).await?;
 
     let page = &mut reserved_page.value;
     remove_messages(page);
@@ -90,13 +120,9 @@ fn remove_messages(page: &mut Page) -> usize {
     before - page.entries.len()
 }
 
-async fn has_no_keys(
-    store: &dyn Store,
-    query: &RangeQuery,
-    consistency: Consistency,
-) -> Result<bool, StoreError> {
+async fn has_no_keys(source: PageSource<'_>, query: &RangeQuery) -> Result<bool, StoreError> {
     let probe = RangeQuery { limit: 1, projection: Projection::Header, ..query.clone() };
-    let page = store.read_range(&probe, consistency).await?.value;
+    let page = source.read_range(&probe).await?.value;
     Ok(page.entries.is_empty() && page.next.is_none())
 }
 

@@ -65,6 +65,7 @@ impl TransactionGroup {
 
         let mut snapshot_thread = self.thread_for_snapshot(deadline).await?;
         let mut view = self.read().await?;
+        view.advance_time(self.earliest_time);
         if !view.has_snapshot() {
             // Release the thread, because the transactions may not need one without a snapshot.
             snapshot_thread = None;
@@ -93,6 +94,7 @@ impl TransactionGroup {
                 }
             };
 
+        self.earliest_time = self.earliest_time.max(changes.later_write);
         if let Some(run) = changes.guessed_run.take() {
             let started = guessing_since.unwrap_or_else(Instant::now);
             let verification =
@@ -341,6 +343,10 @@ impl TransactionGroup {
             && let Some(handover) = &mut self.handover
         {
             handover.record_write(&batch, started.elapsed());
+        }
+
+        if matches!(result, Ok(BatchWriteOutcome::Applied(_) | BatchWriteOutcome::Unchanged)) {
+            self.service.transactions.watches.record_deletes(&batch);
         }
 
         match result {

@@ -19,6 +19,7 @@ mod store_lock;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use kvstore_types::Timestamp;
 use tokio::runtime::Handle;
 
 use self::{
@@ -50,6 +51,8 @@ pub(super) struct TransactionGroup {
     /// The transactions that cannot share a commit. They run one at a time after the others.
     in_turn: VecDeque<BoxedTransaction>,
     source: ReadSource,
+    /// The time of the latest write that was newer than an attempt. The next one starts no earlier.
+    earliest_time: Timestamp,
     store_lock: StoreLock,
     /// Set if the transactions have waited for their keys, so that more are likely to follow.
     handover: Option<Handover>,
@@ -69,6 +72,7 @@ impl TransactionGroup {
             transactions,
             in_turn: VecDeque::new(),
             source: ReadSource::Store,
+            earliest_time: Timestamp::ZERO,
             store_lock: StoreLock::default(),
             handover: None,
         }

@@ -1,16 +1,12 @@
 //! Loads the keys that a read without locks names in advance.
 
 use kvstore_storage::{Destination, StoreError};
-use kvstore_types::{
-    Consistency, Key, Projection, Revision,
-    limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
-};
+use kvstore_types::{Consistency, Key, Projection, limits::READ_KEYS_MAX};
 use smallvec::SmallVec;
 
 use crate::{
-    Permission, Service, ServiceError, Session,
+    Service, ServiceError, Session,
     transactions::{
-        concurrent_reads::read_concurrently,
         spec::{DeclaredKeys, ReadRequirement},
         view::{ReadBarrier, TransactionView},
     },
@@ -42,35 +38,39 @@ impl Service {
 }
 
 impl Session<'_> {
-    /// Fills an empty view for a read. Each chunk of up to [`READ_KEYS_MAX`] keys comes from one
-    /// snapshot. If their values are too large for that and `may_split` is set, the keys are read
-    /// separately and checked afterward. Keys that the caller may not read are omitted.
+    /// Fills an empty view for a read, with entries from one state of the store unless the store has
+    /// shards. Keys that the caller may not read are omitted.
     ///
     /// # Errors
-    /// Fails if the memory budget is exhausted or the store fails.
+    /// Fails if the memory budget is exhausted or the store fails. Unless `is_one_command` is set, it
+    /// also fails if the values are too large for one read, so that the caller divides its commands.
     pub async fn load_view(
         &self,
         view: &mut TransactionView,
         keys: DeclaredKeys,
         consistency: Consistency,
-        may_split: bool,
+        is_one_command: bool,
     ) -> Result<(), ServiceError> {
         assert!(std::ptr::eq(self.caller, view.caller()), "the view has another caller");
 
         let keys = self.declare_readable_keys(view, keys);
-        if keys.all.len() == 1 {
-            // A single key needs no snapshot.
-            self.load_separately(view, &keys, consistency).await?;
-        } else {
-            match self.load_chunks(view, &keys, consistency).await {
-                Ok(()) => {}
-                Err(StoreError::TooLarge { .. }) if may_split => {
-                    *view = self.view(view.shared_caller(), keys.all.len());
-                    self.load_separately(view, &keys, consistency).await?;
-                    Box::pin(self.check_separate_reads(view, &keys.all, consistency)).await?;
-                }
-                Err(error) => return Err(error.into()),
+        let KeysToLoad { all, value_count } = &keys;
+        match &all[..] {
+            [] => {}
+            [key] => {
+                let needs_value = *value_count > 0;
+                let projection = if needs_value { Projection::Full } else { Projection::Header };
+                view.insert(key, self.store.start_read(key, projection, consistency).await?);
             }
+            _ if all.len() > READ_KEYS_MAX => {
+                Box::pin(self.load_in_pieces(view, &keys, consistency)).await?;
+            }
+            _ => match self.store.read_values_and_headers(all, *value_count, consistency).await {
+                Err(StoreError::TooLarge { .. }) if is_one_command => {
+                    Box::pin(self.load_in_pieces(view, &keys, consistency)).await?;
+                }
+                entries => view.insert_all(all, entries?),
+            },
         }
 
         // Loading a key has already made a cluster node catch up as far as `consistency` requires,
@@ -106,123 +106,54 @@ impl Session<'_> {
         KeysToLoad { all, value_count }
     }
 
-    /// Reads keys into the view one after another.
-    #[inline]
-    async fn load_separately(
+    /// Loads more keys or values than one read of the store returns.
+    async fn load_in_pieces(
         &self,
         view: &mut TransactionView,
         keys: &KeysToLoad,
         consistency: Consistency,
     ) -> Result<(), ServiceError> {
-        for (index, key) in keys.all.iter().enumerate() {
-            let needs_value = index < keys.value_count;
-            let projection = if needs_value { Projection::Full } else { Projection::Header };
-            match self.store.start_read(key, projection, consistency).await {
-                Ok(entry) => view.insert(key, entry),
-                Err(error) => {
-                    // Release the values that were read.
-                    *view = self.view(view.shared_caller(), 0);
-                    return Err(Box::pin(self.classify_read_error(error.into(), &keys.all)).await);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Keeps a read atomic although a small memory budget has split it. If a key has changed in the
-    /// meantime, the view counts as inconsistent, so the read is repeated on a snapshot.
-    ///
-    /// A read of more than [`READ_KEYS_MAX`] keys or [`PAGE_BYTES_MAX`] bytes is not promised to be
-    /// atomic, and neither is one on a store without a common snapshot.
-    async fn check_separate_reads(
-        &self,
-        view: &mut TransactionView,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<(), StoreError> {
-        if keys.len() > READ_KEYS_MAX || !self.has_common_snapshot() {
+        let Err(error) = self.load_from_snapshot(view, keys, consistency).await else {
             return Ok(());
-        }
-
-        // A missing key has no revision that would show that it has existed in between. These keys
-        // are therefore read at one point in time, at which the others prove to have been unchanged.
-        let (present, missing): (Vec<Key>, Vec<Key>) =
-            keys.iter().cloned().partition(|key| view.stored_revision(key).is_some());
-        let mut changed = self.find_created_key(&missing, consistency).await?;
-
-        let mut bytes = 0;
-        let headers: Vec<_> = present.iter().map(|key| (key, Projection::Header)).collect();
-        read_concurrently(&*self.store, &headers, consistency, |key, current| {
-            let earlier = view.stored_entry(key).map(|entry| entry.header);
-            let current = current.map(|entry| entry.header);
-            if earlier.map(|header| header.revision) != current.map(|header| header.revision) {
-                changed = Some(key.clone());
-            }
-
-            // A value that has moved between two keys may have been read twice, but counts once.
-            let lengths = [earlier, current].map(|header| header.map(|header| header.value_len));
-            bytes += lengths.into_iter().min().flatten().unwrap_or(0);
-        })
-        .await?;
-
-        if bytes <= PAGE_BYTES_MAX as u64
-            && let Some(key) = changed
-        {
-            view.record_change(key);
-        }
-        Ok(())
-    }
-
-    /// Returns one of the keys unless all of them are missing at one point in time.
-    async fn find_created_key(
-        &self,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<Option<Key>, StoreError> {
-        let Some(first) = keys.first() else { return Ok(None) };
-
-        let are_all_missing = match self.store.read_many(keys, consistency).await {
-            Ok(read) => read.value.iter().all(Option::is_none),
-            Err(StoreError::TooLarge { .. }) => false,
-            Err(error) => return Err(error),
         };
-        Ok(if are_all_missing { None } else { Some(first.clone()) })
+
+        // Release the values that were read.
+        *view = self.view(view.shared_caller(), 0);
+        let value_keys = keys.all.get(..keys.value_count).unwrap_or_default();
+        Err(self.classify_read_error(error.into(), value_keys).await)
     }
 
-    /// Reads keys into the view, with one snapshot for each chunk.
-    async fn load_chunks(
+    async fn load_from_snapshot(
         &self,
         view: &mut TransactionView,
         keys: &KeysToLoad,
         consistency: Consistency,
     ) -> Result<(), StoreError> {
+        if consistency == Consistency::Linearizable {
+            self.store.pass_read_barrier().await?;
+        }
+        let snapshot = self.store.snapshot().await?;
+
+        let mut unread = &keys.all[..];
         let mut value_count = keys.value_count;
-        for chunk in keys.all.chunks(READ_KEYS_MAX) {
-            let entries = self.store.read_values_and_headers(chunk, value_count, consistency);
-            view.insert_all(chunk, entries.await?);
-            value_count = value_count.saturating_sub(chunk.len());
+        let mut piece_keys = READ_KEYS_MAX;
+        while !unread.is_empty() {
+            let (piece, rest) = unread.split_at(piece_keys.min(unread.len()));
+            let read = match &snapshot {
+                Some(snapshot) => snapshot.read_values_and_headers(piece, value_count),
+                None => self.store.read_values_and_headers(piece, value_count, consistency),
+            };
+
+            match read.await {
+                Err(StoreError::TooLarge { .. }) if piece.len() > 1 => piece_keys = piece.len() / 2,
+                entries => {
+                    view.insert_all(piece, entries?);
+                    unread = rest;
+                    value_count = value_count.saturating_sub(piece.len());
+                    piece_keys = READ_KEYS_MAX.min(piece_keys + piece_keys / 4 + 1);
+                }
+            }
         }
         Ok(())
-    }
-
-    /// Returns each key with its current revision, or with `None` if it does not exist.
-    ///
-    /// # Errors
-    /// Fails if a permission is missing or the store fails.
-    pub async fn revisions(
-        &self,
-        keys: &[Key],
-    ) -> Result<Vec<(Key, Option<Revision>)>, ServiceError> {
-        for key in keys {
-            self.caller.check_key(Permission::Read, key)?;
-        }
-
-        let keys: Vec<_> = keys.iter().map(|key| (key, Projection::Header)).collect();
-        let mut revisions = Vec::with_capacity(keys.len());
-        read_concurrently(&*self.store, &keys, Consistency::Linearizable, |key, entry| {
-            revisions.push((key.clone(), entry.map(|entry| entry.header.revision)));
-        })
-        .await?;
-        Ok(revisions)
     }
 }

@@ -7,6 +7,7 @@ use kvstore_types::Key;
 use super::{
     TransactionView, ViewError,
     guesses::{EarlierReads, GuessedRun, Guesses},
+    part_cache::PartCache,
 };
 use crate::limits::GuessAllowance;
 
@@ -48,6 +49,10 @@ impl TransactionView {
     ) {
         let EarlierReads { mut known, parts, now, reservations } = reads;
         self.now = now;
+        for entry in known.values().flatten() {
+            self.advance_time(entry.header.updated_at);
+        }
+
         self.part_cache = parts;
         for reservation in reservations {
             self.keep_reservation(reservation);
@@ -63,7 +68,11 @@ impl TransactionView {
 
     pub(super) fn take_guessed_run(&mut self) -> Option<Box<GuessedRun>> {
         let guesses = self.reader.guesses_mut().take_if(|guesses| guesses.need_verification())?;
-        let parts = std::mem::take(&mut self.part_cache);
+        let mut parts = std::mem::take(&mut self.part_cache);
+        if self.validation.has_failed() {
+            // The run has seen two states of a key, and the pages may belong to the earlier one.
+            parts = PartCache::default();
+        }
         Some(Box::new(guesses.finish(&self.slots, parts, self.now)))
     }
 }

@@ -70,6 +70,12 @@ impl Guesses {
         self.is_cut_short = true;
     }
 
+    /// Returns the entry that an earlier run has read for a key, which is `Some(None)` if the key was
+    /// missing.
+    pub(super) fn known_entry(&self, key: &Key) -> Option<Option<&Entry>> {
+        self.known.get(key).map(Option::as_ref)
+    }
+
     pub(super) fn look_up(&mut self, key: &Key, projection: Projection) -> Lookup {
         match self.known.get(key) {
             Some(Some(Entry { value: None, .. })) if projection == Projection::Full => {
@@ -184,7 +190,7 @@ impl GuessedRun {
 pub(in crate::transactions) struct EarlierReads {
     pub(super) known: HashMap<Key, Option<Entry>>,
     pub(super) parts: PartCache,
-    /// The store clock of the first run. At a later time, a known entry might have expired.
+    /// The time of the discarded run. At the current time, a known entry might have expired.
     pub(super) now: Timestamp,
     pub(super) reservations: Vec<Reservation>,
 }

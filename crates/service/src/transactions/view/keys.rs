@@ -12,7 +12,7 @@ use kvstore_types::{
 
 use super::{
     KeyExpiry, TransactionValue, TransactionView, ViewError,
-    slots::{KeySlot, PendingWrite, ReadDependency, revision_of},
+    slots::{KeySlot, PendingWrite, ReadDependency},
 };
 use crate::Permission;
 
@@ -192,23 +192,16 @@ impl TransactionView {
         }
 
         if slot.needs_read(projection) {
-            let was_read = slot.was_read();
-            let earlier_revision = slot.revision();
-
             let entry = self.reader.read_stored(key, projection, self.limits.budget())?;
             self.limits.charge_slot(
                 &self.slots,
                 key,
                 entry.as_ref().and_then(|entry| entry.value.as_ref()),
             )?;
-            // The key has changed between the reads of its header and of its value.
-            if was_read && revision_of(entry.as_ref()) != earlier_revision {
-                self.validation.record_change(key.clone());
-            }
+            self.insert(key, entry);
 
             // The read has borrowed the whole view, so the slot must be looked up again.
             (_, slot) = self.slot(key)?;
-            slot.set_stored(entry);
         }
 
         slot.depend_on(dependency);

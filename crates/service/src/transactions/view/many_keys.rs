@@ -1,109 +1,12 @@
-//! Reads many keys whose names a command learns only while it runs, from a listing or from a value.
+//! Reads many keys whose names a command learns only while it runs, as `SORT` does from a pattern.
 
-use std::sync::Arc;
+use kvstore_storage::{StoreError, reserve_for_entry};
+use kvstore_types::{Entry, Key};
 
-use kvstore_storage::{ReservedRead, StoreError, reserve_for_entry};
-use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
-
-use super::{TransactionValue, TransactionView, ViewError, validation::can_read_at_once};
-use crate::{
-    Permission, ServiceError, change_feed::messages, collections::is_part,
-    entries::read_range::page::read_page, limits::RETAINED_READ_KEYS_MAX,
-};
+use super::{TransactionView, ViewError, validation::can_read_at_once};
+use crate::{Permission, ServiceError};
 
 impl TransactionView {
-    /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
-    /// query's projection determines whether values are included. Returns the cursor for the next
-    /// page.
-    ///
-    /// Listed keys do not become conditions of the commit.
-    pub fn list(
-        &mut self,
-        query: &RangeQuery,
-        visit: impl FnMut(&Key, &TransactionValue),
-    ) -> Result<Option<Key>, ViewError> {
-        self.caller().check_range(Permission::Read, &query.range)?;
-        // The listing may show the pending writes of earlier transactions in the group.
-        self.current.depend_on_commit();
-
-        let store = Arc::clone(self.reader.store());
-        let page = self.reader.wait_for(read_page(&*store, query, Consistency::Linearizable))?;
-        Ok(self.visit_page(query, page, is_ordinary_key, visit))
-    }
-
-    /// Calls `visit` with the current value of each key that a listing without values has returned,
-    /// or with `None` if the key is gone. These keys do not become conditions of the commit either.
-    ///
-    /// # Errors
-    /// Fails like [`Self::get`], or if `visit` fails.
-    pub fn visit_listed_values<E: From<ViewError>>(
-        &mut self,
-        keys: &[Key],
-        mut visit: impl FnMut(Option<&TransactionValue>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        for key in keys {
-            self.caller().check_key(Permission::Read, key).map_err(ViewError::from)?;
-        }
-
-        let store = Arc::clone(self.reader.store());
-        for keys in keys.chunks(RETAINED_READ_KEYS_MAX) {
-            let read = self.reader.wait_for(store.read_retained(keys))?;
-            for mut entry in read.value {
-                // Large values are read one at a time, so that they are never in memory together.
-                if let Some(Entry { key, value: None, .. }) = &entry {
-                    let whole = store.read(key, Projection::Full, Consistency::Linearizable);
-                    entry = self.reader.wait_for(whole)?;
-                }
-                visit(entry.as_ref().map(TransactionValue::from_entry).as_ref())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::list`], but for the parts of one collection. An unchanged head proves that the
-    /// parts are unchanged, so validating the head's revision also validates this listing.
-    pub(crate) fn list_parts(
-        &mut self,
-        query: &RangeQuery,
-        visit: impl FnMut(&Key, &TransactionValue),
-    ) -> Result<Option<Key>, ViewError> {
-        self.check_time()?;
-        self.validation.record_part_read();
-
-        let page = self.reader.read_range(query)?;
-        Ok(self.visit_page(query, page, is_part, visit))
-    }
-
-    /// Visits the unchanged entries of a page, and then the pending writes that belong to it.
-    fn visit_page(
-        &self,
-        query: &RangeQuery,
-        page: ReservedRead<Page>,
-        is_visible: fn(&str) -> bool,
-        mut visit: impl FnMut(&Key, &TransactionValue),
-    ) -> Option<Key> {
-        let Page { entries, next, .. } = page.value;
-        for entry in &entries {
-            if self.slots.find(&entry.key).is_none_or(|slot| !slot.is_written()) {
-                visit(&entry.key, &TransactionValue::from_entry(entry));
-            }
-        }
-
-        // A page covers the keys after the query's cursor, up to and including the next cursor.
-        for slot in self.slots.iter() {
-            let key = slot.key();
-            let is_on_page = query.range.contains(key)
-                && is_visible(key.as_str())
-                && query.after.as_ref().is_none_or(|after| key > after)
-                && next.as_ref().is_none_or(|last| key <= last);
-            if is_on_page && let Some(content) = slot.pending_value() {
-                visit(key, content);
-            }
-        }
-
-        next
-    }
-
     /// Reads up to `READ_KEYS_MAX` keys in one round trip, for later calls of [`Self::get`]. A
     /// read without locks must call this before it uses undeclared keys.
     ///
@@ -151,17 +54,15 @@ impl TransactionView {
             entry.as_ref().and_then(|entry| entry.value.as_ref()),
         )?;
 
-        let (_, slot) = self.slot(key)?;
-        slot.set_stored(entry);
+        self.slot(key)?;
+        self.insert(key, entry);
         Ok(())
     }
 
+    /// An entry from a discarded run counts as read, because `get` takes it from there.
     fn is_unread(&self, key: &Key) -> bool {
-        let Some(slot) = self.slots.find(key) else { return true };
-        !slot.is_written() && !slot.was_read()
+        let has_slot =
+            self.slots.find(key).is_some_and(|slot| slot.is_written() || slot.was_read());
+        !has_slot && self.reader.known_entry(key).is_none()
     }
-}
-
-fn is_ordinary_key(key: &str) -> bool {
-    !messages::is_reserved(key) && !is_part(key)
 }

@@ -2,8 +2,8 @@
 //! batch that commits it. The transactions of a group run one after another on the same view, and a
 //! read without locks has a view too.
 //!
-//! `TransactionView` offers the operations, starting with those in `keys.rs`. Its state is divided
-//! among these types:
+//! `TransactionView` offers the operations, starting with those in `keys.rs`. Every entry that it
+//! reads passes the rules of `stored_entries.rs`. Its state is divided among these types:
 //!
 //! | Type | State |
 //! |---|---|
@@ -23,25 +23,22 @@ mod guesses;
 mod hidden_entries;
 mod keys;
 mod limits;
+mod listings;
 mod many_keys;
 mod other_nodes;
 mod part_cache;
 mod parts;
 mod slots;
 mod store_reader;
+mod stored_entries;
 mod validation;
 mod value;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use foldhash::HashSet;
-use kvstore_storage::{
-    ConfirmedTime, Destination, Reservation, ReservedRead, StoreSnapshot, TimeLimits,
-    limits::CLOCK_TOLERANCE_MICROS,
-};
-use kvstore_types::{
-    BatchError, Entry, ForwardId, Item, Key, Mutation, Receipt, Timestamp, WriteBatch,
-};
+use kvstore_storage::{ConfirmedTime, Destination, Reservation, StoreSnapshot, TimeLimits};
+use kvstore_types::{BatchError, ForwardId, Item, Key, Mutation, Receipt, Timestamp, WriteBatch};
 use tokio::runtime::Handle;
 
 use self::{
@@ -62,6 +59,7 @@ pub use self::{
     error::ViewError,
     value::{KeyExpiry, TransactionValue},
 };
+use super::MissingKeyWatch;
 use crate::{
     Caller, CollectionSettings, CommitRevisions, DeletionAudit, LongName, Service, ServiceError,
     collections::{CheckedPages, PageCache},
@@ -83,6 +81,8 @@ pub struct TransactionView {
     /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
     now: Timestamp,
+    /// Whether a closure has begun to run, after which `now` stands still.
+    has_begun: bool,
     /// Whether the client has asked a cluster node for its own data, so that nothing is committed.
     is_local_read: bool,
     collections: CollectionSettings,
@@ -95,6 +95,8 @@ pub(super) struct PendingCommit {
     pub(super) batch: Result<Option<WriteBatch>, BatchError>,
     /// The keys that changed while the transactions ran.
     pub(super) changed_keys: HashSet<Key>,
+    /// The time of the latest write that was newer than the view.
+    pub(super) later_write: Timestamp,
     /// Whether the transactions have read parts of a collection, or many undeclared keys.
     pub(super) has_read_on_demand: bool,
     /// Whether the reads were not linearizable, so that only a write can validate them.
@@ -122,6 +124,7 @@ impl Service {
             page_cache: PageCache::new(Arc::clone(&self.shared_pages)),
             long_names: BTreeMap::new(),
             now: self.store_clock(),
+            has_begun: false,
             is_local_read: false,
             collections: self.collections,
             time_limits: self.limits().time,
@@ -197,6 +200,14 @@ impl TransactionView {
         body: impl FnOnce() -> bytes::Bytes,
     ) -> Result<Vec<bytes::Bytes>, ViewError> {
         self.reader.broadcast(body)
+    }
+
+    /// Returns whether a key has been written since it was watched, as far as `watch` can tell.
+    ///
+    /// # Errors
+    /// Fails like [`Self::require_thread`] if that takes a wait, and if the store fails.
+    pub fn has_seen_write(&mut self, watch: &MissingKeyWatch) -> Result<bool, ViewError> {
+        self.reader.wait_unless_ready(|| watch.has_seen_write())
     }
 
     /// Returns whether the current attempt will be discarded, so that further work is wasted.
@@ -307,22 +318,6 @@ impl TransactionView {
         self.slots.add_if_new(key)
     }
 
-    /// Records the stored entry for a key.
-    #[inline]
-    pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
-        if let Some(entry) = &entry {
-            self.advance_time(entry.header.updated_at);
-        }
-        self.slots.insert(key, entry);
-    }
-
-    pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
-        for (key, entry) in keys.iter().zip(read.value) {
-            self.insert(key, entry);
-        }
-        self.limits.keep(read.reservation);
-    }
-
     pub(super) fn keep_reservation(&mut self, reservation: Reservation) {
         self.limits.keep(reservation);
     }
@@ -339,11 +334,6 @@ impl TransactionView {
     /// Declares that the inserted entries were read without a read barrier.
     pub(super) const fn mark_as_possibly_stale(&mut self) {
         self.validation.mark_as_possibly_stale();
-    }
-
-    /// Declares that a key has changed since it was inserted.
-    pub(super) fn record_change(&mut self, key: Key) {
-        self.validation.record_change(key);
     }
 
     pub(super) fn allow_undeclared_reads(&mut self, barrier: ReadBarrier) {
@@ -392,6 +382,7 @@ impl TransactionView {
         now: Instant,
         time_limit: Option<Instant>,
     ) {
+        self.has_begun = true;
         self.current.begin_next(caller, now, time_limit);
         self.reader.begin_transaction();
     }
@@ -417,6 +408,7 @@ impl TransactionView {
 
     /// Starts the time limit of a read that takes no locks.
     pub(super) const fn begin_read(&mut self) {
+        self.has_begun = true;
         self.current.begin_read();
     }
 
@@ -449,6 +441,7 @@ impl TransactionView {
 
     /// Builds the batch that commits the writes on the condition that all reads are still valid.
     pub(super) fn into_commit(mut self) -> PendingCommit {
+        self.order_after_other_listings();
         let guessed_run = self.take_guessed_run();
         let slot_count = self.slots.len();
         let mut name_writes = self.name_writes();
@@ -470,6 +463,7 @@ impl TransactionView {
         PendingCommit {
             batch,
             guessed_run,
+            later_write: self.validation.later_write().unwrap_or(Timestamp::ZERO),
             has_read_on_demand: self.validation.has_read_on_demand(),
             may_be_stale: self.validation.may_be_stale(),
             changed_keys: self.validation.into_changed_keys(),
@@ -491,7 +485,11 @@ impl TransactionView {
     /// Returns whether a read without locks has seen one state of the store since the last call. If
     /// it has, the inner pages of its collections are shared with later reads.
     pub(super) async fn validate_read(&mut self) -> Result<bool, ServiceError> {
-        let is_valid = self.validation.validate(&self.slots, &self.reader).await?;
+        // A snapshot can hold a connection, so it must not wait for the replies to be sent.
+        let is_valid = match self.reader.take_snapshot() {
+            Some(_) => !self.validation.has_failed(),
+            None => self.validation.validate(&self.slots, &self.reader).await?,
+        };
         self.page_cache.finish_read(is_valid);
         Ok(is_valid)
     }
@@ -504,26 +502,6 @@ impl TransactionView {
     /// Returns the keys in the view, except for parts.
     pub(super) fn keys(&self) -> Vec<Key> {
         self.slots.keys()
-    }
-
-    /// Moves the view's time up to that of a write that it has seen, unless that write has a
-    /// timestamp from a clock that was wrong.
-    fn advance_time(&mut self, written_at: Timestamp) {
-        if written_at > self.now && !self.is_from_before_clock_correction(written_at) {
-            self.now = written_at;
-        }
-    }
-
-    /// Returns whether a timestamp is so far ahead that the store clock must have been moved back
-    /// since. That follows only if the store orders the timestamps of all keys.
-    fn is_from_before_clock_correction(&self, written_at: Timestamp) -> bool {
-        let store = self.reader.store();
-        if !store.capabilities().store_wide_order {
-            return false;
-        }
-
-        let Some(now) = store.time() else { return false };
-        written_at.as_micros().saturating_sub(now.as_micros()) > CLOCK_TOLERANCE_MICROS
     }
 }
 

@@ -79,7 +79,7 @@ impl TransactionView {
         result
     }
 
-    /// Returns whether the value of any declared key is the head of a paged collection.
+    /// Returns whether the value of any key in the view is the head of a paged collection.
     #[must_use]
     pub const fn has_paged_heads(&self) -> bool {
         self.slots.has_paged_heads()

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     ServiceError,
     collections::is_part,
+    entries::read_range::page::{PageSource, read_page_from},
     limits::{AWAITED_PARTS_MAX, INLINE_READ_BYTES_MAX, SLOW_READS_BEFORE_PREFETCH},
 };
 
@@ -32,7 +33,7 @@ pub(super) struct StoreReader {
     reads_locally: bool,
     /// The consistency of the next read. On a local store, only the first one is linearizable.
     consistency: Consistency,
-    /// The snapshot that serves all reads except listings of keys, if there is one.
+    /// The snapshot that serves all reads, if there is one.
     snapshot: Option<Arc<dyn StoreSnapshot>>,
     /// Set if the view is on a blocking thread, where it can wait for the store.
     runtime: Option<Handle>,
@@ -114,6 +115,24 @@ impl StoreReader {
         self.snapshot = Some(snapshot);
     }
 
+    /// Makes a snapshot serve all further reads. Returns `false` if the store has none.
+    pub(super) fn begin_snapshot(&mut self) -> Result<bool, ViewError> {
+        let store = Arc::clone(&self.store);
+        let has_passed_barrier = self.consistency == Consistency::Stale;
+
+        self.snapshot = self.wait_for(async {
+            if !has_passed_barrier {
+                store.pass_read_barrier().await?;
+            }
+            store.snapshot().await
+        })?;
+        Ok(self.has_snapshot())
+    }
+
+    pub(super) const fn take_snapshot(&mut self) -> Option<Arc<dyn StoreSnapshot>> {
+        self.snapshot.take()
+    }
+
     pub(super) const fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -136,6 +155,11 @@ impl StoreReader {
 
     pub(super) fn guesses(&self) -> Option<&Guesses> {
         self.guesses.as_deref()
+    }
+
+    /// See [`Guesses::known_entry`].
+    pub(super) fn known_entry(&self, key: &Key) -> Option<Option<&Entry>> {
+        self.guesses()?.known_entry(key)
     }
 
     pub(super) const fn guesses_mut(&mut self) -> &mut Option<Box<Guesses>> {
@@ -178,7 +202,7 @@ impl StoreReader {
         budget: &Budget,
     ) -> Result<Option<Entry>, ViewError> {
         if let Some(snapshot) = self.snapshot.clone() {
-            return self.read_from_snapshot(&*snapshot, key, budget);
+            return self.read_from_snapshot(&*snapshot, key, projection, budget);
         }
 
         if let Some(guesses) = &mut self.guesses {
@@ -221,9 +245,12 @@ impl StoreReader {
         &mut self,
         snapshot: &dyn StoreSnapshot,
         key: &Key,
+        projection: Projection,
         budget: &Budget,
     ) -> Result<Option<Entry>, ViewError> {
-        let read = self.wait_for(snapshot.read_many(std::slice::from_ref(key)))?;
+        let keys = std::slice::from_ref(key);
+        let value_count = usize::from(projection == Projection::Full);
+        let read = self.wait_for(snapshot.read_values_and_headers(keys, value_count))?;
         let Some(entry) = read.value.into_iter().flatten().next() else { return Ok(None) };
 
         // The entry gets a reservation of its own instead of that of the read.
@@ -247,6 +274,15 @@ impl StoreReader {
                 result => result.map(Some),
             }
         })
+    }
+
+    /// Reads keys at one point in time, without their large values.
+    pub(super) fn read_headers(&mut self, keys: &[Key]) -> Result<Entries, ViewError> {
+        let read = match &self.snapshot {
+            Some(snapshot) => snapshot.read_values_and_headers(keys, 0),
+            None => self.store.read_values_and_headers(keys, 0, self.consistency),
+        };
+        block_on(&self.runtime, &mut self.interruption, read)
     }
 
     /// Reads keys in advance if the view is on a thread. A failure does not interrupt the
@@ -273,6 +309,30 @@ impl StoreReader {
             Some(snapshot) => snapshot.read_range(query),
             None => self.store.read_range(query, self.consistency),
         };
+        block_on(&self.runtime, &mut self.interruption, read)
+    }
+
+    /// Reads a page of the keys that clients may see.
+    pub(super) fn read_page(
+        &mut self,
+        query: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, ViewError> {
+        let source = match &self.snapshot {
+            Some(snapshot) => PageSource::Snapshot(&**snapshot),
+            None => PageSource::Store(&*self.store, Consistency::Linearizable),
+        };
+        block_on(&self.runtime, &mut self.interruption, read_page_from(source, query))
+    }
+
+    /// Like [`Self::read_page`], but includes the keys that only a wrong clock may be hiding.
+    pub(super) fn read_retained_page(
+        &mut self,
+        query: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, ViewError> {
+        if self.store.skipped_time().is_none() {
+            return self.read_page(query);
+        }
+        let read = read_page_from(PageSource::Retained(&*self.store), query);
         block_on(&self.runtime, &mut self.interruption, read)
     }
 
@@ -313,6 +373,20 @@ impl StoreReader {
         block_on(&self.runtime, &mut self.interruption, async {
             Ok(cluster.broadcast(body()).await)
         })
+    }
+
+    /// Like [`Self::wait_for`], but needs no thread if a local store can answer at once.
+    pub(super) fn wait_unless_ready<T, F: Future<Output = Result<T, StoreError>>>(
+        &mut self,
+        read: impl Fn() -> F,
+    ) -> Result<T, ViewError> {
+        if self.reads_locally
+            && !self.is_on_thread()
+            && let Some(Ok(result)) = read().now_or_never()
+        {
+            return Ok(result);
+        }
+        self.wait_for(read())
     }
 
     pub(super) fn wait_for<T>(

@@ -7,7 +7,7 @@
 use std::sync::OnceLock;
 
 use foldhash::HashSet;
-use kvstore_types::{Entry, Key, Projection, limits::READ_KEYS_MAX};
+use kvstore_types::{Entry, Key, Projection, Timestamp, limits::READ_KEYS_MAX};
 
 use super::{
     slots::{Slots, revision_of},
@@ -21,6 +21,8 @@ use crate::{
 pub(super) struct ReadValidation {
     /// The keys that have changed between two reads of this view.
     changed_keys: Vec<Key>,
+    /// The key and the time of the latest write that is newer than this view.
+    later_write: Option<(Key, Timestamp)>,
     /// A collection of which the view has seen an incomplete commit.
     incomplete_collection: OnceLock<Key>,
     /// Whether a read without locks cannot be validated, so that it must be repeated on a snapshot
@@ -28,7 +30,7 @@ pub(super) struct ReadValidation {
     must_repeat: bool,
     /// Whether parts were read without a condition, so that their heads must be validated.
     has_read_parts: bool,
-    /// Whether `load_undeclared` has added keys since the view was last validated.
+    /// Whether many undeclared keys were read since the view was last validated.
     has_undeclared_reads: bool,
     /// Whether no read was linearizable, so that only a write can validate the reads.
     may_be_stale: bool,
@@ -39,6 +41,23 @@ pub(super) struct ReadValidation {
 impl ReadValidation {
     pub(super) fn record_change(&mut self, key: Key) {
         self.changed_keys.push(key);
+    }
+
+    pub(super) fn record_later_write(&mut self, key: &Key, written_at: Timestamp) {
+        if self.later_write().is_none_or(|latest| written_at > latest) {
+            self.later_write = Some((key.clone(), written_at));
+        }
+    }
+
+    pub(super) fn later_write(&self) -> Option<Timestamp> {
+        self.later_write.as_ref().map(|(_, written_at)| *written_at)
+    }
+
+    /// Makes the later write a conflict. A busy key could be too new in every attempt, so this counts
+    /// as a read on demand, which is repeated on a snapshot.
+    pub(super) fn reject_later_write(&mut self) {
+        self.changed_keys.extend(self.later_write.as_ref().map(|(key, _)| key.clone()));
+        self.record_undeclared_reads();
     }
 
     pub(super) fn record_incomplete_commit(&self, head: &Key) {

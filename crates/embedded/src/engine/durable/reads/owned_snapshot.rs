@@ -62,8 +62,12 @@ self_cell::self_cell!(
 );
 
 impl EngineSnapshot for OwnedSnapshot {
-    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.borrow_dependent().get_many(keys)
+    fn get_many(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.borrow_dependent().get_many(keys, value_count)
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {

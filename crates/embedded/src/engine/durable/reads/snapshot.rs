@@ -138,8 +138,12 @@ fn needed_changes<'a>(
 }
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
-    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let read = PartialRead::new(keys, keys.len(), self.now, self.budget, |key| {
+    fn get_many(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let read = PartialRead::new(keys, value_count, self.now, self.budget, |key| {
             self.dirty.get(key).map(Arc::as_ref).cloned()
         })?;
         self.view.get_many(read, |_| ())

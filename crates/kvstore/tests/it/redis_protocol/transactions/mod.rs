@@ -5,3 +5,4 @@ pub(crate) mod durability;
 mod near_limits;
 mod neighbors;
 mod sizes;
+mod watch;

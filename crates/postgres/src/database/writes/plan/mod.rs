@@ -131,7 +131,7 @@ impl<'a> CommitPlan<'a> {
             return BatchDecision::Deferred;
         };
         if changes.is_empty() && new_record.is_none() {
-            return self.decide_without_changes(batch, outcome, stamp);
+            return self.decide_without_changes(batch, outcome);
         }
 
         let version = BatchVersion { revision, stamp };
@@ -139,7 +139,7 @@ impl<'a> CommitPlan<'a> {
             self.apply_change(change, version);
         }
         for item in batch.items() {
-            self.mark_for_write(&item.key, version);
+            self.mark_for_write(&item.key, revision);
         }
 
         if let (Some(key), Some(record)) = (idempotency_key, new_record) {
@@ -194,7 +194,6 @@ impl<'a> CommitPlan<'a> {
         &mut self,
         batch: &WriteBatch,
         mut outcome: Outcome,
-        stamp: Timestamp,
     ) -> BatchDecision {
         match &mut outcome {
             Outcome::ConditionFailed(failed) => self.restore_hidden_expiry(batch, failed),
@@ -216,7 +215,7 @@ impl<'a> CommitPlan<'a> {
             let is_just_expired =
                 self.states.get(&item.key).is_some_and(|state| state.is_just_expired(self.now));
             if is_just_expired {
-                self.mark_for_write(&item.key, BatchVersion { revision: NO_REVISION, stamp });
+                self.mark_for_write(&item.key, NO_REVISION);
             }
         }
         BatchDecision::Decided(outcome)
@@ -240,14 +239,14 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    fn mark_for_write(&mut self, key: &Key, version: BatchVersion) {
+    fn mark_for_write(&mut self, key: &Key, revision: Revision) {
         let Some(state) = self.states.get_mut(key) else { return };
 
         // The plan treats the stored entry as live, so the group must commit before it expires.
         if let Some(expires_at) = state.upcoming_expiry(self.now) {
             self.earliest_expiry = Some(self.earliest_expiry.unwrap_or(expires_at).min(expires_at));
         }
-        state.mark_for_write(version, self.now);
+        state.mark_for_write(revision, self.now);
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -94,12 +94,12 @@ impl Slots {
         true
     }
 
-    /// Records the entry that was loaded for a key before the transactions run.
+    /// Records the stored entry of a key. Only `TransactionView::insert` may call this.
     #[inline]
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
         if let Some((_, slot)) = self.find_or_add(key) {
-            slot.set_stored(entry);
+            slot.stored = entry.map_or(StoredEntry::Absent, StoredEntry::Present);
         }
     }
 
@@ -149,6 +149,13 @@ impl Slots {
         self.written = written;
         self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
+    }
+
+    /// Adds a last write to a slot, which no limit refuses and no savepoint covers.
+    pub(super) fn write_beyond_limits(&mut self, key: &Key, change: PendingWrite) {
+        if let Some(slot) = self.find_mut(key) {
+            slot.change = change;
+        }
     }
 
     pub(super) const fn savepoint(&mut self) -> Savepoint {
@@ -236,10 +243,6 @@ impl KeySlot {
 
     pub(super) const fn was_read(&self) -> bool {
         !matches!(self.stored, StoredEntry::Unread)
-    }
-
-    pub(super) fn set_stored(&mut self, entry: Option<Entry>) {
-        self.stored = entry.map_or(StoredEntry::Absent, StoredEntry::Present);
     }
 
     /// Adds a dependency. The strongest one determines the slot's condition in the commit.

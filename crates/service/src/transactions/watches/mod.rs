@@ -1,0 +1,158 @@
+//! Notices the writes of watched keys that are missing.
+//!
+//! A revision shows whether an existing key has changed. A missing key has none, and looks the same
+//! after it has been created and deleted again. A [`MissingKeyWatch`] learns about such writes from
+//! the change feed (`watched_keys.rs`). Without a feed, it asks the store for the keys' last writes,
+//! which the store remembers for a limited time.
+
+mod watched_keys;
+
+use std::{sync::Arc, time::Instant};
+
+use kvstore_storage::{Store, StoreError};
+use kvstore_types::{Consistency, Key, Projection, Revision, Timestamp};
+
+pub(super) use self::watched_keys::WatchedKeys;
+use super::concurrent_reads::read_concurrently;
+use crate::{Permission, ServiceError, Session};
+
+type KeyRevisions = Vec<(Key, Option<Revision>)>;
+
+/// One client's watch on keys that may be missing. It ends when it is dropped.
+pub struct MissingKeyWatch {
+    store: Arc<dyn Store>,
+    watched: Arc<WatchedKeys>,
+    /// Each key, with the number of writes that the node had counted when its watch began.
+    write_counts: Vec<(Key, u64)>,
+    /// The number of gaps that the change feed had then, if the watch relies on the feed.
+    feed_gaps: Option<u64>,
+    /// Set if the watch relies on the store's last writes.
+    last_writes: Option<EarlierWrites>,
+}
+
+/// The last writes of keys when their watch began.
+struct EarlierWrites {
+    keys: Vec<Key>,
+    revisions: Vec<Option<Revision>>,
+    /// A jump of the store clock makes the store forget sooner, so both clocks count.
+    since: (Instant, Timestamp),
+}
+
+impl Session<'_> {
+    /// Returns each key with its current revision, or with `None` if it does not exist. In that case,
+    /// this also adds the keys to `watch`.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn watch_keys(
+        &self,
+        keys: &[Key],
+        watch: &mut Option<MissingKeyWatch>,
+    ) -> Result<KeyRevisions, ServiceError> {
+        for key in keys {
+            self.caller.check_key(Permission::Read, key)?;
+        }
+
+        let revisions = self.read_revisions(keys).await?;
+        if revisions.iter().all(|(_, revision)| revision.is_some()) {
+            return Ok(revisions);
+        }
+
+        let watch = watch.get_or_insert_with(|| MissingKeyWatch {
+            store: Arc::clone(&self.store),
+            watched: Arc::clone(&self.transactions.watches),
+            write_counts: Vec::new(),
+            feed_gaps: None,
+            last_writes: None,
+        });
+        Box::pin(watch.add(keys, self.store_clock())).await?;
+
+        // The watch does not notice a key that was created just before it began.
+        self.read_revisions(keys).await
+    }
+
+    async fn read_revisions(&self, keys: &[Key]) -> Result<KeyRevisions, ServiceError> {
+        let keys: Vec<_> = keys.iter().map(|key| (key, Projection::Header)).collect();
+        let mut revisions = Vec::with_capacity(keys.len());
+        read_concurrently(&*self.store, &keys, Consistency::Linearizable, |key, entry| {
+            revisions.push((key.clone(), entry.map(|entry| entry.header.revision)));
+        })
+        .await?;
+        Ok(revisions)
+    }
+}
+
+impl MissingKeyWatch {
+    /// Returns whether a key was written before this call, or whether that can no longer be ruled out.
+    pub(super) async fn has_seen_write(&self) -> Result<bool, StoreError> {
+        if let Some(gaps) = self.feed_gaps {
+            match self.watched.read_feed(&*self.store).await {
+                Ok(current_gaps) if current_gaps == gaps => {}
+                Ok(_) | Err(StoreError::NotSupported(_)) => return Ok(true),
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some(earlier) = &self.last_writes
+            && !earlier.are_still_last(&*self.store).await?
+        {
+            return Ok(true);
+        }
+
+        Ok(self.watched.has_counted_more(&self.write_counts))
+    }
+
+    async fn add(&mut self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {
+        // The changes from before the watch must have been counted before it takes its counts.
+        match self.watched.read_feed(&*self.store).await {
+            Ok(gaps) => {
+                self.feed_gaps.get_or_insert(gaps);
+                self.write_counts.extend(self.watched.add(keys));
+                self.watched.follow_feed(&self.store);
+            }
+            Err(StoreError::NotSupported(_)) => {
+                self.add_last_writes(keys, now).await?;
+                self.write_counts.extend(self.watched.add(keys));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn add_last_writes(&mut self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {
+        let since = (Instant::now(), now);
+        let revisions = self.store.read_last_writes(keys).await?.revisions;
+
+        let earlier = self.last_writes.get_or_insert(EarlierWrites {
+            keys: Vec::new(),
+            revisions: Vec::new(),
+            since,
+        });
+        earlier.keys.extend_from_slice(keys);
+        earlier.revisions.extend(revisions);
+        Ok(())
+    }
+}
+
+impl Drop for MissingKeyWatch {
+    fn drop(&mut self) {
+        self.watched.remove(self.write_counts.iter().map(|(key, _)| key));
+    }
+}
+
+impl EarlierWrites {
+    async fn are_still_last(&self, store: &dyn Store) -> Result<bool, StoreError> {
+        let current = store.read_last_writes(&self.keys).await?;
+
+        let (started, started_at) = self.since;
+        let forgotten_at = started_at.plus_seconds(current.remembered_for.as_secs());
+        let may_have_forgotten = started.elapsed() >= current.remembered_for
+            || store.time().is_some_and(|now| now >= forgotten_at);
+        if may_have_forgotten {
+            return Ok(false);
+        }
+
+        // The store may have forgotten a write from before the watch, but none since.
+        let mut revisions = current.revisions.iter().zip(&self.revisions);
+        Ok(revisions.all(|(current, earlier)| current.is_none() || current == earlier))
+    }
+}
