@@ -10,7 +10,7 @@ ARG KVSTORE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/root/.cache \
     --mount=type=cache,target=/target \
-    scripts/install-deps.sh package && make deps \
+    scripts/install-deps.sh container && make deps \
     && cargo build --profile dist --locked -p kvstore --target-dir /target \
     && install -D -m 0755 /target/dist/kvstore /out/kvstore \
     && python3 -B scripts/release/notices.py >/out/THIRD-PARTY-NOTICES

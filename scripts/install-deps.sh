@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Checks the prerequisites of a Make target, and installs the missing ones from Debian's archive. It
 # accepts programs that are on the PATH, and leaves no service of a new package enabled.
-# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|generators|spreadsheet|image]
+# Usage: scripts/install-deps.sh [build|container|package|test|lint|system|queues|generators|spreadsheet|image]
 #   build   compilers and libclang: enough for `make run`
-#   package the same, and what makes a Debian package
+#   container  the same, and Python: enough for packaging/Dockerfile
+#   package the build packages, and what makes a Debian package and the clients' packages
 #   test    the build packages and the servers that `make test` starts
 #   lint    the build packages and the programs that `make lint` needs
 #   system  all of these, and what the other tests and the benchmarks use
@@ -24,8 +25,8 @@ build=(clang:clang:clang++ libclang-dev libzstd-dev pkg-config:pkg-config g++:cc
     curl:curl util-linux:flock)
 test=(postgresql pgbouncer:pgbouncer redis-server:redis-server redis-tools:redis-cli openssl:openssl python3
     util-linux:setpriv)
-package=(debhelper dpkg-dev nodejs python3 python3-venv)
-lint=(git:git nodejs npm:npm python3 python3-venv shellcheck:shellcheck)
+package=(debhelper dpkg-dev python3 python3-venv)
+lint=(git:git python3 python3-venv shellcheck:shellcheck)
 system=(patroni python3-etcd haproxy:haproxy nginx:nginx etcd-server:etcd etcd-client:etcdctl strace:strace
     e2fsprogs:mkfs.ext4 procps:pgrep apt jq:jq prometheus:prometheus:promtool chromium:chromium
     chromium-driver:chromedriver fonts-dejavu-core systemd systemd-container:systemd-nspawn
@@ -35,6 +36,7 @@ system=(patroni python3-etcd haproxy:haproxy nginx:nginx etcd-server:etcd etcd-c
 what=${1:-build}
 case $what in
     build) needed=("${build[@]}") ;;
+    container) needed=("${build[@]}" python3) ;;
     package) needed=("${build[@]}" "${package[@]}") ;;
     test) needed=("${build[@]}" "${test[@]}") ;;
     lint) needed=("${build[@]}" "${lint[@]}") ;;
@@ -46,7 +48,7 @@ case $what in
         ;;
     spreadsheet) needed=(libreoffice-calc-nogui) ;;
     image) needed=(buildah:buildah mmdebstrap:mmdebstrap iproute2:ip jq:jq curl:curl procps:pgrep) ;;
-    *) fail "usage: $0 [build|package|test|lint|system|queues|generators|spreadsheet|image]" ;;
+    *) fail "usage: $0 [build|container|package|test|lint|system|queues|generators|spreadsheet|image]" ;;
 esac
 
 has() { command -v "$1" >/dev/null; }
@@ -62,7 +64,6 @@ is_present() {
             ;;
         libzstd-dev) [ -f "$(clang -print-file-name=libzstd.a)" ] && pkg-config --exists libzstd ;;
         postgresql) exists '/usr/lib/postgresql/*/bin/initdb' || { has initdb && has postgres && has psql; } ;;
-        nodejs) node -e 'process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)' ;;
         python3) scripts/python.sh -c '' ;;
         python3-venv) scripts/python.sh -c 'import ensurepip' ;;
         *) dpkg-query --status "$1" | grep -qx 'Status: .* installed' ;;
@@ -77,8 +78,7 @@ list_missing() {
 }
 
 describe() {
-    sed -e 's/^python3$/& (3.11 or later)/' -e 's/^nodejs$/& (18 or later)/' \
-        -e 's/^libzstd-dev$/& (with libzstd.a)/' <<<"$1" | paste -sd ' '
+    sed -e 's/^python3$/& (3.11 or later)/' -e 's/^libzstd-dev$/& (with libzstd.a)/' <<<"$1" | paste -sd ' '
 }
 
 installed_packages() {
@@ -140,6 +140,14 @@ if [ "$what" = lint ] && ! { cargo clippy --version && cargo fmt --version; } >/
     fail "Clippy or rustfmt is missing. Run: rustup component add clippy rustfmt"
 fi
 
+if [[ $what == package || $what == lint || $what == system ]]; then
+    node=26
+    found=$(node --version 2>/dev/null || true)
+    if ! has npm || ! printf '%s\n' "v$node" "${found:-v0}" | sort -CV; then
+        fail "This target needs Node.js $node or later with npm, but found ${found:-none}. Debian's package is too old, so install it from https://nodejs.org."
+    fi
+fi
+
 as_root=()
 [ "$(id -u)" = 0 ] || as_root=(sudo)
 missing=$(list_missing)
@@ -148,12 +156,9 @@ if [ -n "$missing" ] && ! { has apt-get && "${as_root[@]}" true; }; then
 fi
 
 # Installing a package again would not make it newer.
-for package in $missing; do
-    case $package in python3 | nodejs)
-        ! installed_packages | grep -x "$package" >/dev/null || fail "This system's version is too old. Put a newer one on the PATH: $(describe "$package")"
-        ;;
-    esac
-done
+if grep -qx python3 <<<"$missing" && installed_packages | grep -x python3 >/dev/null; then
+    fail "This system's version is too old. Put a newer one on the PATH: $(describe python3)"
+fi
 
 # An example reads the package lists. Without them, apt-cache prints nothing.
 if [ -n "$missing" ] || { [ "$what" = system ] && [ -z "$(apt-cache dumpavail 2>/dev/null | head -c 1)" ]; }; then

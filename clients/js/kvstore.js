@@ -1,4 +1,4 @@
-/** The JavaScript client of kvstore, for browsers and Node.js 18 and later. README.md lists its calls. */
+/** The JavaScript client of kvstore, for browsers and Node.js 26 and later. README.md lists its calls. */
 
 import { CombinedGets } from "./combined-gets.js";
 import { ConditionFailed, KvError, LeaseLost } from "./errors.js";

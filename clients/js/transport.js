@@ -199,7 +199,7 @@ function serverInit(url) {
   // Next.js would keep the answer of the build. Older Cloudflare Workers refuse the option.
   const init = "cache" in (globalThis.Request?.prototype ?? {}) ? { cache: "no-store" } : {};
   // With NODE_USE_ENV_PROXY, Node.js sends loopback requests to the proxy too.
-  const Agent = globalThis[Symbol.for("undici.globalDispatcher.1")]?.constructor;
+  const Agent = globalThis[Symbol.for("undici.globalDispatcher.2")]?.constructor;
   if (/EnvHttpProxyAgent/.test(Agent?.name) && LOOPBACK.test(url)) init.dispatcher = directAgent ??= new Agent({ noProxy: "*" });
   return init;
 }
@@ -295,10 +295,9 @@ export function withQuery(path, query) {
 
 const defined = (members) => Object.fromEntries(Object.entries(members).filter(([, value]) => value !== undefined));
 
-/** `crypto.randomUUID` is missing on pages without TLS, and `crypto` in Node.js 18. */
+/** `crypto.randomUUID` is missing on pages without TLS. */
 export function randomId() {
-  if (globalThis.crypto?.randomUUID) return globalThis.crypto.randomUUID().replace(/-/g, "");
-  const bytes = new Uint8Array(16).map(() => Math.random() * 256);
-  globalThis.crypto?.getRandomValues(bytes);
+  if (crypto.randomUUID) return crypto.randomUUID().replace(/-/g, "");
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -65,7 +65,7 @@ def oxlint(sources: Sources) -> Iterator[Result]:
                 name = str(shutil.copy(sources.root / name, copy))
             names.append(name)
         options = ["--deny-warnings", "--no-ignore", "--format=unix"]
-        yield from run(sources.root, [NODE_TOOLS / "node", NODE_TOOLS / "oxlint", *options], names)
+        yield from run(sources.root, [NODE_TOOLS / "oxlint", *options], names)
 
 
 def typescript(sources: Sources) -> Iterator[Result]:
@@ -75,7 +75,7 @@ def typescript(sources: Sources) -> Iterator[Result]:
         projects.setdefault(project, []).append(name)
     script = ROOT / "scripts/lint/check-types.mjs"
     for project, names in projects.items():
-        yield from run(sources.root, [NODE_TOOLS / "node", script, ROOT / project], names)
+        yield from run(sources.root, ["node", script, ROOT / project], names)
 
 
 CHECKS = {check.__name__: check for check in (shellcheck, ruff, mypy, oxlint, typescript)}

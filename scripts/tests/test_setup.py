@@ -14,7 +14,7 @@ FAKE = "cargo clang++ pkg-config cc c++ ar make curl flock pgbouncer redis-cli o
 ISOLATED = """for directory in /usr/sbin /etc/systemd; do mount -t tmpfs none $directory; done
 mkdir -p /etc/systemd/system/multi-user.target.wants
 ln -s /lib/systemd/system/own.service /etc/systemd/system/multi-user.target.wants
-HOME=$1 PATH=$1 "$1/bash" scripts/install-deps.sh test
+HOME=$1 PATH=$1 "$1/bash" scripts/install-deps.sh "$2"
 status=$?; ls /usr/sbin /etc/systemd/system/*.wants | grep -v :; exit $status"""
 
 
@@ -34,12 +34,13 @@ class Setup(unittest.TestCase):
         (self.bin / name).write_text(f"#!/bin/sh\n{script}\n")
         (self.bin / name).chmod(0o755)
 
-    def install(self):
-        command = ["unshare", "--map-root-user", "--mount", "sh", "-c", ISOLATED, "sh", self.bin]
+    def install(self, target="test"):
+        shell = ["sh", "-c", ISOLATED, "sh", self.bin, target]
+        command = ["unshare", "--map-root-user", "--mount", *shell]
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
-    def assert_fails_with(self, message):
-        result = self.install()
+    def assert_fails_with(self, message, target="test"):
+        result = self.install(target)
         self.assertEqual((result.returncode, result.stderr.count("\n")), (1, 1), result.stderr)
         self.assertIn(message, result.stderr)
 
@@ -57,6 +58,12 @@ class Setup(unittest.TestCase):
         for script, found in ("echo rustc 1.89.0", "1.89.0"), ("exit 127", "none"):
             self.fake("rustc", script)
             self.assert_fails_with(f"or later, but found {found}.")
+
+    def test_old_or_missing_node_is_reported_instead_of_installed(self):
+        for script, found in ("echo v24.19.0", "v24.19.0"), ("exit 127", "none"):
+            self.fake("node", script)
+            for target in "package", "lint", "system":
+                self.assert_fails_with(f"Node.js 26 or later with npm, but found {found}.", target)
 
     def test_one_message_names_everything_that_is_missing(self):
         self.fake("clang", "echo libzstd.a")

@@ -58,9 +58,7 @@ describe("the entry points", () => {
     }
   });
 
-  // `make test-system` runs this with Node.js 24 too.
-  const skip = !process.allowedNodeEnvironmentFlags.has("--use-env-proxy") && "this Node.js reads no proxy variables";
-  test("only a remote server is reached through a proxy", { skip }, async () => {
+  test("only a remote server is reached through a proxy", async () => {
     const greetings = [];
     const proxy = createServer((socket) => socket.once("data", (data) => (greetings.push(`${data}`), socket.end("HTTP/1.1 403 No\r\n\r\n"))));
     await once(proxy.listen(0, "127.0.0.1").unref(), "listening");

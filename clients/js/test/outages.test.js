@@ -158,7 +158,6 @@ describe("outages", { concurrency: true }, () => {
     ),
   );
 
-  // Only Node.js 22.21 and later read the variable; `make test-system` runs this with 24 too.
   test(
     "loopback is not asked for through a proxy",
     using(Server.start, async ({ url }) => {

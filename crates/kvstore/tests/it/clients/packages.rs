@@ -60,8 +60,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         grep -q '^# kvstore for JavaScript' node_modules/@kvstore/client/README.md
         grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
     );
-    // Also load the `dist` files by path. Jest, and Node.js before version 20.19, resolve `require`
-    // to `dist/cjs`.
+    // Also load the `dist` files by path. Jest resolves `require` to `dist/cjs`.
     let usage_script = r#"count='Promise.all(Array(2).fill(new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN, retries: 0 })).map((kv) => kv.increment("k")))'
         for name in @kvstore/client{,/node} ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"
@@ -92,8 +91,7 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
         r#"exec >&2
         tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
         node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
-        node --no-experimental-require-module -e 'assert.equal(require("@kvstore/client").KvError, require("@kvstore/client/node").KvError)'
-        node --test --test-name-pattern 'through a proxy' client/test/{node,outages}.test.js"#,
+        node --no-experimental-require-module -e 'assert.equal(require("@kvstore/client").KvError, require("@kvstore/client/node").KvError)'"#,
     );
 
     run_script(

@@ -158,7 +158,7 @@ fn assert_contains(output: &str, parts: &[&str]) {
     }
 }
 
-/// Returns the command for Node.js with a report format that does not depend on its version.
+/// Returns the command for Node.js with a report format that is meant for programs.
 fn node_test_with_tap() -> String {
     format!("{NODE_TEST} --test-reporter=tap")
 }
