@@ -51,6 +51,7 @@ pub(crate) enum Operation {
 pub(crate) struct Operations {
     all: Arc<SmallVec<Operation, 1>>,
     range: Range<usize>,
+    random_seed: u64,
 }
 
 /// The results of several operations, together with their memory reservation.
@@ -116,12 +117,21 @@ impl Operations {
 
     pub(crate) fn new(all: impl Into<SmallVec<Operation, 1>>) -> Self {
         let all = Arc::new(all.into());
-        Self { range: 0..all.len(), all }
+        Self { range: 0..all.len(), all, random_seed: rand::random() }
     }
 
     pub(super) fn slice(&self, range: Range<usize>) -> Self {
         let offset = self.range.start;
-        Self { all: Arc::clone(&self.all), range: offset + range.start..offset + range.end }
+        Self {
+            all: Arc::clone(&self.all),
+            range: offset + range.start..offset + range.end,
+            ..*self
+        }
+    }
+
+    /// Returns a value that differs for each operation, and stays the same when they are split.
+    pub(super) const fn random_seed(&self, index: usize) -> u64 {
+        self.random_seed.wrapping_add((self.range.start + index) as u64)
     }
 
     /// Returns the command if there is only one, and it is not in a `MULTI` block.

@@ -319,6 +319,7 @@ impl TransactionPlan {
             }
 
             let writes_before = context.state.effects.writes();
+            context.state.operation.set_random_seed(self.operations.random_seed(index));
             let result = operation.run(context, &mut wire_bytes);
             if context.state.node_use.needs_origin() {
                 return Err(NotApplied(Obstacle::NeedsOrigin));

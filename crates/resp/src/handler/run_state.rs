@@ -1,5 +1,8 @@
 //! The state that commands share while they run together, in one transaction or in one read.
 
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
 use kvstore_service::DeletionAudit;
 
 use super::side_effects::PostponedEffects;
@@ -98,6 +101,8 @@ pub(crate) struct CurrentOperation {
     is_in_script: bool,
     /// The result of `TIME`, once the operation has asked for it.
     time_micros: Option<i64>,
+    /// Each script in the operation derives its seed from this value, and replaces it.
+    random_seed: Option<u64>,
 }
 
 impl CurrentOperation {
@@ -108,6 +113,18 @@ impl CurrentOperation {
 
     pub(crate) const fn begin_command(&mut self, is_script: bool) {
         self.is_in_script = is_script;
+    }
+
+    /// Sets a value that is the same in every attempt to run the operation. If a repeated script drew
+    /// new numbers, it would favor those with which it is not repeated.
+    pub(crate) const fn set_random_seed(&mut self, seed: u64) {
+        self.random_seed = Some(seed);
+    }
+
+    /// Returns the seed for the random numbers of the operation's next script.
+    pub(crate) fn next_random_seed(&mut self) -> u64 {
+        let previous = self.random_seed.unwrap_or_else(rand::random);
+        *self.random_seed.insert(FixedState::default().hash_one(previous))
     }
 
     /// Returns whether the operation is a script or a `MULTI` block.

@@ -11,7 +11,7 @@ pub(super) enum LuaCodecError {
 }
 
 impl LuaCodecError {
-    /// Converts a result to the two values that `library.luau` expects: the value, or nil and a
+    /// Converts a result to the two values that the Lua code expects: the value, or nil and a
     /// message.
     pub(super) fn into_lua(
         lua: &Lua,

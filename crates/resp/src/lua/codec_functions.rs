@@ -6,28 +6,48 @@ use std::{cell::Cell, rc::Rc};
 use mlua::{Function, Lua, LuaString, Table, Value};
 
 use super::{
-    codec_error::LuaCodecError, json_decode::decode, json_encode::encode, msgpack_decode::unpack,
-    msgpack_encode::pack, quota::ScriptQuota,
+    codec_error::LuaCodecError,
+    json_decode::{DecodeSettings, decode},
+    json_encode::{EncodeSettings, InvalidNumbers, encode},
+    msgpack_decode::unpack,
+    msgpack_encode::pack,
+    quota::ScriptQuota,
 };
+use crate::limits::TABLE_DEPTH_MAX;
 
 /// The quota of the running script, which the interpreter shares with its native functions.
 pub(super) type SharedQuota = Rc<Cell<ScriptQuota>>;
 
 pub(super) fn json_encode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, arguments: (Value, usize, bool)| {
-        let (value, depth_max, allows_invalid_numbers) = arguments;
+    lua.create_function(move |lua, arguments: (Value, usize, usize, Value, bool, i64, i64)| {
+        let (value, depth_max, precision, invalid, converts_sparse, ratio, safe_length) = arguments;
+        let settings = EncodeSettings {
+            depth_max: depth_max.min(TABLE_DEPTH_MAX),
+            precision,
+            invalid_numbers: match invalid {
+                Value::Boolean(false) => InvalidNumbers::Rejected,
+                Value::Boolean(true) => InvalidNumbers::Written,
+                _ => InvalidNumbers::Null,
+            },
+            converts_sparse,
+            sparse_ratio: ratio,
+            sparse_safe_length: safe_length,
+        };
+
         ScriptQuota::suspend(lua, || {
-            let json = encode(lua, quota.get(), &value, depth_max, allows_invalid_numbers);
-            LuaCodecError::into_lua(lua, json)
+            LuaCodecError::into_lua(lua, encode(lua, quota.get(), &value, settings))
         })
     })
 }
 
 pub(super) fn json_decode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
+    lua.create_function(move |lua, arguments: (LuaString, usize, bool, Option<Table>)| {
+        let (json, depth_max, allows_invalid_numbers, array_mark) = arguments;
+        let depth_max = depth_max.min(TABLE_DEPTH_MAX);
+        let settings = DecodeSettings { depth_max, allows_invalid_numbers, array_mark };
+
         ScriptQuota::suspend(lua, || {
-            let value = decode(lua, quota.get(), &json.as_bytes(), depth_max);
-            LuaCodecError::into_lua(lua, value)
+            LuaCodecError::into_lua(lua, decode(lua, quota.get(), &json.as_bytes(), settings))
         })
     })
 }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::chunk::Compiler;
 
-use super::interpreter::sha1_hex;
+use super::{builtins::compiler_for, interpreter::sha1_hex, source::to_luau};
 use crate::{
     error::{CommandError, display_bytes},
     limits::SCRIPT_BYTES_MAX,
@@ -87,10 +86,11 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
 
 /// `subject` names the code in the message for a syntax error.
 fn compile_on_large_stack(body: &[u8], subject: &str) -> Result<Vec<u8>, CommandError> {
+    let source = to_luau(body);
     let compiled = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        let handle =
-            thread.spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text));
+        let handle = thread
+            .spawn_scoped(scope, || compiler_for(&source).compile(&source).map_err(error_text));
         handle.ok()?.join().ok()
     });
 

@@ -41,18 +41,31 @@ fn tagged_table(lua: &Lua, quota: ScriptQuota, tag: &str, text: &[u8]) -> mlua::
     lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
 }
 
-/// Returns the shortest string that parses back to the same number.
-pub(super) fn format_number(number: f64) -> String {
-    let magnitude = number.abs();
-    if magnitude == 0.0 {
-        "0".into()
-    } else if !number.is_finite() {
-        number.to_string().to_lowercase()
-    } else if magnitude < 1e-9 {
-        format!("{number:e}")
-    } else if magnitude >= 1e21 {
-        format!("{number:e}").replace('e', "e+")
-    } else {
-        number.to_string()
+/// Formats a number like `%.*g` in C, which keeps at most `precision` significant digits.
+pub(super) fn format_significant(number: f64, precision: usize) -> String {
+    if !number.is_finite() {
+        return number.to_string().to_lowercase();
     }
+
+    // Rounding takes several times as long, and the numbers in a job's JSON do not need it.
+    let shortest = number.to_string();
+    if shortest.len() <= precision && number.abs() >= 1e-4 {
+        return shortest;
+    }
+
+    // A finite number in scientific notation always has an exponent.
+    let decimals = precision.saturating_sub(1);
+    let scientific = format!("{number:.decimals$e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let exponent: isize = exponent.parse().unwrap_or_default();
+
+    match decimals.checked_add_signed(-exponent) {
+        Some(decimals) if exponent >= -4 => trim_fraction(&format!("{number:.decimals$}")).into(),
+        _ => format!("{}e{exponent:+03}", trim_fraction(mantissa)),
+    }
+}
+
+/// Removes the zeros at the end of a number's fraction, and the point if nothing else follows it.
+fn trim_fraction(number: &str) -> &str {
+    if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
 }

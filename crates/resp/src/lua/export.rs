@@ -2,10 +2,10 @@
 //! rules that Redis uses for RESP2.
 
 use bytes::Bytes;
-use kvstore_service::Budget;
+use kvstore_service::{Budget, format_double};
 use mlua::{Table, Value};
 
-use super::{convert::format_number, quota::ScriptQuota};
+use super::quota::ScriptQuota;
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
     handler::command::CommandResult,
@@ -59,8 +59,10 @@ impl<'a> LuaValueExporter<'a> {
                 self.meter.add(self.budget, size_of::<Bytes>() + text.len())?;
                 Ok(Bytes::copy_from_slice(&text))
             }
-            Value::Integer(number) => Ok(number.to_string().into()),
-            Value::Number(number) => Ok(format_number(number).into()),
+            Value::Integer(number) => Ok(format_double(number as f64).into()),
+            // This also matches -0, which is sent without its sign.
+            Value::Number(0.0) => Ok("0".into()),
+            Value::Number(number) => Ok(format_double(number).into()),
             _ => Err(CommandError::text(
                 "ERR Lua redis lib command arguments must be strings or integers",
             )),

@@ -1,7 +1,7 @@
 //! A Luau interpreter with the Redis library. It runs one script at a time within a quota, and
 //! executes commands through a callback.
 //!
-//! The *runner* is a Lua function from `library.luau` that calls the script and returns the
+//! The *runner* is a Lua function from `environment.luau` that calls the script and returns the
 //! script's own errors as values. `ScriptQuota::enforce` runs Lua code under a hard memory limit,
 //! and `ScriptQuota::suspend` lifts that limit while a *native* function, which is written in Rust,
 //! runs.
@@ -9,42 +9,32 @@
 use std::{
     cell::{Cell, OnceCell, RefCell},
     rc::Rc,
-    sync::LazyLock,
     time::Instant,
 };
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller};
-use mlua::{
-    Function, IntoLuaMulti, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
-    chunk::{ChunkMode, Compiler},
-};
+use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState, chunk::ChunkMode};
 
 use super::{
-    codec_functions::{
-        SharedQuota, json_decode_function, json_encode_function, pack_function, unpack_function,
-    },
+    builtins,
+    codec_functions::SharedQuota,
     convert::to_lua,
     export::LuaValueExporter,
     library_instances::LibraryInstances,
     library_loader::LibraryLoader,
     loaded_scripts::LoadedScripts,
     quota::{ELEMENT_BYTES, ScriptQuota},
-    script_log::log_function,
 };
 use crate::{
     error::{CommandError, TIMED_OUT},
     handler::command::CommandResult,
-    limits::TABLE_DEPTH_MAX,
     node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
 
-/// The bytecode of the chunks that initialize an interpreter.
-static LIBRARY: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
-    [include_str!("interruptible.luau"), include_str!("struct.luau"), include_str!("library.luau")]
-        .map(|source| Compiler::new().compile(source).unwrap_or_default())
-});
+/// The size of the state of `math.random`.
+const RANDOM_STATE_BITS: u32 = 48;
 
 type CommandCallback<'a> = dyn FnMut(&Lua, &Table, usize) -> mlua::Result<Value> + 'a;
 
@@ -80,6 +70,8 @@ pub(super) struct ScriptHost<'a> {
     pub(super) budget: &'a Budget,
     /// The budget for the evaluated libraries that the interpreter keeps.
     pub(super) library_share: &'a Budget,
+    /// Decides the random numbers of a script that does not call `math.randomseed`.
+    pub(super) random_seed: u64,
 }
 
 /// Why an attempt to run a script ended without a reply.
@@ -120,16 +112,8 @@ impl Interpreter {
         let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
         let quota = Rc::new(Cell::new(quota));
 
-        // Run the three chunks of `LIBRARY` in order. The last one receives the `struct` library
-        // and the native functions, and returns the environment of all scripts and the runners.
-        let natives = native_functions(&lua, &quota)?;
-        let [interruptible, structs, library] = LIBRARY
-            .each_ref()
-            .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
-        interruptible.call::<()>(require_thread_function(&lua, Rc::clone(&quota))?)?;
-        let struct_library = structs.call::<Table>(())?;
-        let inputs = (struct_library, version.as_str(), version.as_number(), natives);
-        let (environment, script_runner, function_runner) = library.call(inputs)?;
+        let (environment, script_runner, function_runner) =
+            builtins::install(&lua, version, &quota)?;
 
         let interrupt_quota = Rc::clone(&quota);
         lua.set_interrupt(move |_| interrupt_quota.get().check_time().map(|()| VmState::Continue));
@@ -239,7 +223,8 @@ impl Interpreter {
 
         let keys = create_list(lua, quota, invocation.keys)?;
         let values = create_list(lua, quota, invocation.values)?;
-        let inputs = (code, keys, values);
+        let random_state = commands.host.random_seed >> (u64::BITS - RANDOM_STATE_BITS);
+        let inputs = (random_state as f64, code, keys, values);
 
         let command: &mut CommandCallback<'_> =
             &mut |lua, arguments, count| commands.run(lua, arguments, count);
@@ -316,36 +301,21 @@ fn create_list(lua: &Lua, quota: ScriptQuota, items: &[Bytes]) -> mlua::Result<T
     Ok(table)
 }
 
-/// Creates the native functions and constants, in the order in which `library.luau` receives them.
-fn native_functions(lua: &Lua, quota: &SharedQuota) -> mlua::Result<impl IntoLuaMulti + use<>> {
-    Ok((
-        command_function(lua)?,
-        sha1_function(lua)?,
-        log_function(lua)?,
-        json_encode_function(lua, Rc::clone(quota))?,
-        json_decode_function(lua, Rc::clone(quota))?,
-        pack_function(lua, Rc::clone(quota))?,
-        unpack_function(lua, Rc::clone(quota))?,
-        Value::NULL,
-        TABLE_DEPTH_MAX,
-    ))
-}
-
-fn command_function(lua: &Lua) -> mlua::Result<Function> {
+pub(super) fn command_function(lua: &Lua) -> mlua::Result<Function> {
     lua.create_function(|lua, (arguments, count): (Table, usize)| {
         ScriptQuota::suspend(lua, || COMMAND.with(|command| command(lua, &arguments, count)))
     })
 }
 
-fn sha1_function(lua: &Lua) -> mlua::Result<Function> {
+pub(super) fn sha1_function(lua: &Lua) -> mlua::Result<Function> {
     lua.create_function(|lua, text: LuaString| {
         ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
     })
 }
 
-/// Creates the function with which `interruptible.luau` stops a script that runs on an async
+/// Creates the function with which `string.luau` stops a script that runs on an async
 /// worker, so that it is repeated on a blocking thread.
-fn require_thread_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+pub(super) fn require_thread_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
     lua.create_function(move |lua, ()| {
         ScriptQuota::suspend(lua, || {
             if quota.get().is_on_thread {
@@ -368,7 +338,7 @@ mod tests {
     /// itself needs. Every command returns its arguments.
     fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, ScriptInterruption> {
         let interpreter = Interpreter::new(RedisVersion::WithFieldTtls).unwrap();
-        let bytecode = Compiler::new().compile(source).unwrap();
+        let bytecode = builtins::compiler_for(source.as_bytes()).compile(source).unwrap();
         let quota = ScriptQuota {
             deadline: Instant::now() + Duration::from_secs(600),
             heap_bytes: interpreter.lua.used_memory() + spare_bytes,
@@ -378,8 +348,13 @@ mod tests {
             Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()))
         };
         let budget = &Budget::default();
-        let host =
-            ScriptHost { call, command_bytes_max: usize::MAX, budget, library_share: budget };
+        let host = ScriptHost {
+            call,
+            command_bytes_max: usize::MAX,
+            budget,
+            library_share: budget,
+            random_seed: 1,
+        };
         interpreter.run(
             &ScriptInvocation {
                 sha: "",

@@ -11,14 +11,27 @@ use super::{
     quota::ScriptQuota,
 };
 
+pub(super) struct DecodeSettings {
+    pub(super) depth_max: usize,
+    /// Whether a number may have a plus sign or leading zeros, or be `inf` or `nan`.
+    pub(super) allows_invalid_numbers: bool,
+    /// The metatable that each array gets.
+    pub(super) array_mark: Option<Table>,
+}
+
 pub(super) fn decode(
     lua: &Lua,
     quota: ScriptQuota,
     json: &[u8],
-    depth_max: usize,
+    settings: DecodeSettings,
 ) -> Result<Value, LuaCodecError> {
-    let lexer = JsonLexer { lua, quota, json, start: 0, end: 0 };
-    let mut parser = JsonParser { lexer, depth_max, open: Vec::new() };
+    if let [0, _, ..] | [_, 0, ..] = json {
+        return Err(LuaCodecError::Invalid("JSON parser does not support UTF-16 or UTF-32".into()));
+    }
+
+    let DecodeSettings { depth_max, allows_invalid_numbers, array_mark } = settings;
+    let lexer = JsonLexer { lua, quota, json, allows_invalid_numbers, start: 0, end: 0 };
+    let mut parser = JsonParser { lexer, depth_max, array_mark, open: Vec::new() };
 
     let mut step = ParseStep::StartValue(parser.lexer.next()?);
     loop {
@@ -64,6 +77,7 @@ enum OpenTable {
 struct JsonParser<'a> {
     lexer: JsonLexer<'a>,
     depth_max: usize,
+    array_mark: Option<Table>,
     /// The stack of open tables.
     open: Vec<OpenTable>,
 }
@@ -88,6 +102,10 @@ impl JsonParser<'_> {
         }
 
         let table = self.lexer.lua.create_table()?;
+        if let (TableKind::Array, Some(mark)) = (kind, &self.array_mark) {
+            table.set_metatable(Some(mark.clone()))?;
+        }
+
         let first = self.lexer.next()?;
         if kind.is_closed_by(&first) {
             return Ok(ParseStep::StoreValue(Value::Table(table)));

@@ -2,28 +2,43 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::{codec_error::LuaCodecError, convert::format_number, quota::ScriptQuota};
+use super::{codec_error::LuaCodecError, convert::format_significant, quota::ScriptQuota};
 
 /// Strings are escaped in chunks of this size, and the quota is checked before each chunk.
 const CHUNK_BYTES: usize = 16 << 10;
-/// An array is rejected as sparse if its last index exceeds both this length and
-/// [`SPARSE_RATIO`] times its number of elements.
-const SPARSE_SAFE_LENGTH: i64 = 10;
-const SPARSE_RATIO: i64 = 2;
-/// The array length of a table that is encoded as an object. An empty table has this length too.
-const NOT_AN_ARRAY: i64 = 0;
+/// A table with a larger key is encoded as an object, because Redis keeps an index in 32 bits.
+const INDEX_MAX: i64 = i32::MAX as i64;
 const BACKSPACE: u8 = 0x08;
 const FORM_FEED: u8 = 0x0c;
+
+pub(super) struct EncodeSettings {
+    pub(super) depth_max: usize,
+    /// The number of significant digits of a number.
+    pub(super) precision: usize,
+    pub(super) invalid_numbers: InvalidNumbers,
+    /// Whether a sparse array is encoded as an object instead of being rejected.
+    pub(super) converts_sparse: bool,
+    /// An array is sparse if its last index exceeds both `sparse_safe_length` and this multiple of
+    /// its number of elements. With a ratio of 0, no array is sparse.
+    pub(super) sparse_ratio: i64,
+    pub(super) sparse_safe_length: i64,
+}
+
+/// What becomes of infinity and NaN.
+#[derive(Clone, Copy)]
+pub(super) enum InvalidNumbers {
+    Rejected,
+    Written,
+    Null,
+}
 
 pub(super) fn encode(
     lua: &Lua,
     quota: ScriptQuota,
     value: &Value,
-    depth_max: usize,
-    allows_invalid_numbers: bool,
+    settings: EncodeSettings,
 ) -> Result<Value, LuaCodecError> {
-    let mut encoder =
-        LuaJsonEncoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
+    let mut encoder = LuaJsonEncoder { lua, quota, settings, json: Vec::new() };
     encoder.value(value, 0)?;
     Ok(Value::String(quota.create_string(lua, &encoder.json)?))
 }
@@ -33,8 +48,7 @@ pub(super) fn encode(
 struct LuaJsonEncoder<'a> {
     lua: &'a Lua,
     quota: ScriptQuota,
-    depth_max: usize,
-    allows_invalid_numbers: bool,
+    settings: EncodeSettings,
     json: Vec<u8>,
 }
 
@@ -42,15 +56,18 @@ impl LuaJsonEncoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), LuaCodecError> {
         let Value::Table(table) = value else { return self.scalar(value) };
         match self.array_length(table, depth + 1)? {
-            NOT_AN_ARRAY => self.object(table, depth + 1),
-            length => self.array(table, length, depth + 1),
+            None => self.object(table, depth + 1),
+            Some(length) => self.array(table, length, depth + 1),
         }
     }
 
     #[inline(never)]
     fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), LuaCodecError> {
+        self.json.push(b'[');
         for index in 1..=length {
-            self.json.push(if index == 1 { b'[' } else { b',' });
+            if index > 1 {
+                self.json.push(b',');
+            }
             self.value(&element(table, index)?, depth)?;
         }
         self.json.push(b']');
@@ -96,31 +113,40 @@ impl LuaJsonEncoder<'_> {
         Ok(Some(value))
     }
 
-    /// Returns the length of a table whose keys are all positive integers, and [`NOT_AN_ARRAY`] for
-    /// any other table.
+    /// Returns the length of a table that is encoded as an array. Such a table is marked as one, or
+    /// has keys that are all positive integers.
     #[inline(never)]
-    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, LuaCodecError> {
-        if depth > self.depth_max {
+    fn array_length(&self, table: &Table, depth: usize) -> Result<Option<i64>, LuaCodecError> {
+        if depth > self.settings.depth_max {
             return Err(LuaCodecError::Invalid(format!(
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
         self.check_quota()?;
 
+        if let Some(metatable) = table.metatable()
+            && metatable.raw_get::<bool>("__is_cjson_array")?
+        {
+            return Ok(Some(table.raw_len() as i64));
+        }
+
         let mut count = 0;
         let mut last = 0;
         for pair in table.pairs::<Value, Value>() {
-            let (Value::Integer(index @ 1..), _) = pair? else { return Ok(NOT_AN_ARRAY) };
+            let (Value::Integer(index @ 1..=INDEX_MAX), _) = pair? else { return Ok(None) };
             count += 1;
             last = index.max(last);
             self.quota.check_time()?;
         }
 
-        if last > SPARSE_SAFE_LENGTH && last > count * SPARSE_RATIO {
-            Err(unsupported("table", "excessively sparse array"))
-        } else {
-            Ok(last)
+        let EncodeSettings { converts_sparse, sparse_ratio, sparse_safe_length, .. } =
+            self.settings;
+        let is_sparse =
+            sparse_ratio > 0 && last > sparse_safe_length && last > count * sparse_ratio;
+        if is_sparse && !converts_sparse {
+            return Err(unsupported("table", "excessively sparse array"));
         }
+        Ok(if is_sparse || count == 0 { None } else { Some(last) })
     }
 
     #[inline(never)]
@@ -130,17 +156,24 @@ impl LuaJsonEncoder<'_> {
         let text = match value {
             Value::Nil | Value::LightUserData(_) => "null".into(),
             Value::Boolean(is_true) => is_true.to_string(),
-            Value::Integer(number) => number.to_string(),
-            Value::Number(number) if number.is_finite() || self.allows_invalid_numbers => {
-                format_number(*number)
-            }
-            Value::Number(_) => return Err(unsupported("number", "must not be NaN or Inf")),
+            Value::Integer(number) => self.number(*number as f64)?,
+            Value::Number(number) => self.number(*number)?,
             Value::String(text) => return self.string(&text.as_bytes()),
             other => return Err(unsupported(other.type_name(), "type not supported")),
         };
 
         self.json.extend_from_slice(text.as_bytes());
         Ok(())
+    }
+
+    fn number(&self, number: f64) -> Result<String, LuaCodecError> {
+        match self.settings.invalid_numbers {
+            InvalidNumbers::Rejected if !number.is_finite() => {
+                Err(unsupported("number", "must not be NaN or Inf"))
+            }
+            InvalidNumbers::Null if !number.is_finite() => Ok("null".into()),
+            _ => Ok(format_significant(number, self.settings.precision)),
+        }
     }
 
     /// Writes a JSON string. As in Redis, bytes that are not valid UTF-8 are left unchanged.

@@ -18,6 +18,7 @@ pub(super) struct JsonLexer<'a> {
     pub(super) lua: &'a Lua,
     pub(super) quota: ScriptQuota,
     pub(super) json: &'a [u8],
+    pub(super) allows_invalid_numbers: bool,
     /// The position of the last token, or of the error in it.
     pub(super) start: usize,
     pub(super) end: usize,
@@ -42,7 +43,7 @@ impl JsonLexer<'_> {
             [b't', b'r', b'u', b'e', ..] => (4, JsonToken::Scalar(Value::Boolean(true))),
             [b'f', b'a', b'l', b's', b'e', ..] => (5, JsonToken::Scalar(Value::Boolean(false))),
             [b'n', b'u', b'l', b'l', ..] => (4, JsonToken::Scalar(Value::NULL)),
-            rest => number(rest),
+            rest => number(rest, self.allows_invalid_numbers),
         };
         self.end += length;
         Ok(token)
@@ -141,9 +142,11 @@ fn code_unit(json: &[u8], at: usize) -> Option<u16> {
     u16::try_from(unit).ok()
 }
 
-/// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros,
-/// `inf` and `nan`.
-fn number(json: &[u8]) -> (usize, JsonToken) {
+/// Reads a number and returns its length.
+fn number(json: &[u8], allows_invalid: bool) -> (usize, JsonToken) {
+    let unsigned = json.strip_prefix(b"-").unwrap_or(json);
+    let is_invalid = matches!(unsigned, [b'+' | b'A'.., ..] | [b'0', b'0'..=b'9', ..]);
+
     let length = json
         .iter()
         .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))
@@ -151,7 +154,9 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
     let bytes = json.get(..length).filter(|text| !text.starts_with(b"."));
     let text = bytes.and_then(|text| std::str::from_utf8(text).ok());
 
-    if let Some(number) = text.and_then(|text| text.parse().ok()) {
+    if (allows_invalid || !is_invalid)
+        && let Some(number) = text.and_then(|text| text.parse().ok())
+    {
         return (length, JsonToken::Scalar(Value::Number(number)));
     }
 

@@ -58,7 +58,13 @@ impl LibraryLoader {
             Evaluation::Callbacks => &self.callbacks_of,
         };
 
-        match quota.enforce(lua, || function_runner.call((evaluate, chunk)))? {
+        // The top level cannot reach the standard library, so it needs no random state and must not
+        // make fast calls (see `builtins`).
+        self.environment.set_safeenv(false);
+        let returned = quota.enforce(lua, || function_runner.call((Value::Nil, evaluate, chunk)));
+        self.environment.set_safeenv(true);
+
+        match returned? {
             (Some(true), Value::Table(result)) => Ok(Ok(result)),
             (Some(false), Value::String(text)) => {
                 let text = text.to_string_lossy();

@@ -2,6 +2,7 @@
 //! and memory limits. A script runs inside a transaction, so any failure rolls it back. It calls
 //! commands only through the command table in its context.
 
+mod builtins;
 mod codec_error;
 mod codec_functions;
 mod compile;
@@ -22,6 +23,7 @@ mod msgpack_encode;
 mod msgpack_values;
 mod quota;
 mod script_log;
+mod source;
 
 use std::{cell::RefCell, time::Instant};
 
@@ -74,6 +76,7 @@ pub(crate) fn run(
 ) -> CommandResult {
     let budget_bytes = usize::try_from(context.node.service.budget().limit()).unwrap_or(usize::MAX);
     let version = RedisVersion::of(&context.node.service);
+    let random_seed = context.state.operation.next_random_seed();
 
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
@@ -91,7 +94,8 @@ pub(crate) fn run(
             _ => Interpreter::new(version).map_err(|error| format!("ERR {error}"))?,
         };
 
-        let result = run_attempt(context, &interpreter, invocation, access, heap_bytes);
+        let result =
+            run_attempt(context, &interpreter, invocation, access, heap_bytes, random_seed);
         match result {
             // This interruption occurs only on an async worker, where `require_thread` always
             // fails. The whole transaction then runs again on a blocking thread.
@@ -124,6 +128,7 @@ fn run_attempt(
     invocation: &ScriptInvocation<'_>,
     access: ScriptAccess,
     heap_bytes: usize,
+    random_seed: u64,
 ) -> Result<Reply, ScriptInterruption> {
     let node = context.node;
     let database = context.client.database;
@@ -156,6 +161,7 @@ fn run_attempt(
             command_bytes_max,
             budget: &node.reply_budget,
             library_share: &node.shares.libraries,
+            random_seed,
         };
 
         match invocation.entry {

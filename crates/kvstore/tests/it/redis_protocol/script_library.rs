@@ -1,6 +1,8 @@
 //! Tests the Lua libraries that scripts can use. `cmsgpack` and `bit` are compared with a real
 //! Redis. The other tests cover details that depend on the version or on the number format.
 
+use std::collections::BTreeSet;
+
 use kvstore_testkit::RedisServer;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -8,7 +10,7 @@ use crate::support::resp_client::{RespClient, assert_starts_with, start};
 
 /// Defines `show`, which prints its arguments as ASCII text. The text does not depend on the order
 /// of `pairs` or on the number of digits that `tostring` keeps.
-const SHOW: &str = r"
+pub(super) const SHOW: &str = r"
     local function show(...)
         local parts = {}
         for index = 1, select('#', ...) do
@@ -172,20 +174,31 @@ fn cmsgpack_and_bit_are_bounded_and_read_only() {
     assert!(wire.eval("return bit32.band(1, 1)").contains("nonexistent global variable"));
 }
 
+fn random_numbers() -> impl Iterator<Item = f64> {
+    let mut random = StdRng::seed_from_u64(1);
+    (0..500).map(move |_| random.random::<f64>() * 10_f64.powi(random.random_range(-30..30)))
+}
+
 #[test]
-fn numbers_keep_all_their_digits() {
+fn json_numbers_have_the_digits_of_redis() {
+    assert_matches_redis(random_numbers().map(|number| format!("cjson.encode({number:?})")));
+}
+
+#[test]
+fn numbers_keep_all_their_digits_in_commands() {
     let (server, _dir) = start(&[]);
-    let (mut wire, mut random) = (RespClient::connect(&server), StdRng::seed_from_u64(1));
-    let numbers: Vec<f64> = (0..500)
-        .map(|_| random.random::<f64>() * 10_f64.powi(random.random_range(-30..30)))
-        .collect();
-    let decoded = wire.eval(&format!("return cjson.encode(cjson.decode('{numbers:?}'))"));
-    let decoded: Vec<f64> = decoded
+    let mut wire = RespClient::connect(&server);
+    let numbers = Vec::from_iter(random_numbers());
+    let echoed = wire.eval(&format!(
+        "local list = cjson.decode('{numbers:?}') \
+         for i, number in ipairs(list) do list[i] = redis.call('ECHO', number) end return list"
+    ));
+    let echoed: Vec<f64> = echoed
         .trim_matches(['[', ']'])
-        .split(',')
+        .split(' ')
         .map(|number| number.parse().expect("a number"))
         .collect();
-    assert_eq!(decoded, numbers);
+    assert_eq!(echoed, numbers);
     assert_eq!(
         wire.eval(
             "return {redis.call('ECHO', 1e-17), redis.call('ECHO', 2^62), redis.call('ECHO', -0)}"
@@ -213,6 +226,44 @@ fn settings_and_errors_do_not_outlive_a_script() {
         &wire.eval("\nreturn string.format('%d', {})"),
         "-ERR user_script:2: invalid argument #2",
     );
+}
+
+#[test]
+fn zero_byte_does_not_end_a_script() {
+    let (server, _dir) = start(&[]);
+    let reply = RespClient::connect(&server).eval("return 1\0 + 1");
+    assert_starts_with(&reply, "-ERR Error compiling script");
+}
+
+#[test]
+fn seed_does_not_outlive_a_script() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    let draw = "EVAL return(math.random(1e9)..':'..math.random(1e9)) 0";
+
+    let mut draws = BTreeSet::new();
+    for _ in 0..20 {
+        let block = format!("MULTI; EVAL math.randomseed(42) 0; {draw}; {draw}; EXEC; {draw}");
+        let replies = wire.query(&block);
+        draws.extend(replies.split([' ', ']']).filter(|part| part.contains(':')).map(String::from));
+    }
+    assert_eq!(draws.len(), 60);
+}
+
+/// The script is repeated with a larger heap, and on a blocking thread.
+#[test]
+fn repeated_script_draws_the_same_numbers() {
+    let (server, _dir) = start(&["--log", "kvstore_resp::lua::interpreter=debug"]);
+    let mut wire = RespClient::connect(&server);
+    let drawn = wire.eval(
+        "local number = math.random(1e9) .. '-' .. math.random(1e9) \
+         redis.log(redis.LOG_WARNING, 'drawn', number) return #('x'):rep(3e6) and number",
+    );
+
+    let log = server.stop();
+    let attempts = log.matches("drawn ").count();
+    assert!(attempts > 1, "{log}");
+    assert_eq!(log.matches(&format!("drawn {drawn}")).count(), attempts, "{log}");
 }
 
 /// Dramatiq doubles the size of a table until `pcall` reports that it cannot be unpacked.

@@ -7,6 +7,8 @@ mod field_templates;
 mod functions;
 pub(crate) mod generator;
 mod geo_templates;
+mod lua_library;
+mod lua_rows;
 mod missing_commands;
 mod redis_8;
 mod sort_templates;

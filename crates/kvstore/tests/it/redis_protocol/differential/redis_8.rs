@@ -1,8 +1,13 @@
-//! Compares the commands for field TTLs with Redis 8, which `make deps-redis-8` installs.
+//! Compares the commands for field TTLs and the Lua library with Redis 8, which `make deps-redis-8`
+//! installs.
 
 use kvstore_testkit::RedisServer;
 
-use super::{compare, generator::CommandMix};
+use super::{
+    compare,
+    generator::CommandMix,
+    lua_library::{compare_library, compare_scripts},
+};
 use crate::support::resp_client::{RespClient, SMALL_PAGES, port, start};
 
 /// Each pipeline starts with the hash `h`, in which only the field `t` has a TTL.
@@ -38,6 +43,20 @@ fn fixed_pipelines_match() {
             format!("FLUSHALL; HSET h a 1 b 2 t 3; HEXPIREAT h 4102444800 FIELDS 1 t; {pipeline}");
         assert_eq!(ours.query(&commands), theirs.query(&commands), "{pipeline}");
     }
+}
+
+#[test]
+fn every_lua_function_matches() {
+    compare_library(&RedisServer::start_version_8(&[]).expect("Redis"));
+}
+
+/// Redis 7.0 sends such numbers with 17 digits.
+#[test]
+fn numbers_reach_commands_as_the_same_text() {
+    let script = "local texts = {} \
+        for i, n in ipairs({0.1, 1/3, 1e-7, 12345.6789012, 2^62, 5e18, 2^63, 1e21, -1/0, 0 * -1}) do \
+        texts[i] = redis.call('ECHO', n) end return texts";
+    compare_scripts(&RedisServer::start_version_8(&[]).expect("Redis"), &[script]);
 }
 
 /// Sends this many random commands, half of them in RESP2 and half in RESP3.

@@ -1,13 +1,14 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
 -- behind for the next one. This chunk returns the environment, and the functions that run a script and a library's function.
-local struct, REDIS_VERSION, REDIS_VERSION_NUM, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
+local to_position, running, struct, cjson, REDIS_VERSION, REDIS_VERSION_NUM, command, sha1hex, log, pack_values, unpack_values = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
+local null = cjson.null
 -- Every run uses these, and a local is faster than a global.
 local select, type, xpcall = select, type, xpcall
 
 -- The state of the running script. `source_name` is the name of its code in error messages.
-local keys, arguments, json_settings, source_name
+local keys, arguments, source_name
 
 -- Errors
 
@@ -50,24 +51,37 @@ local function reword(text, line)
     return text
 end
 
+-- Returns an error as the script sees it, unless the script must not catch it.
+local function catch(fault)
+    if is_fatal(fault) then
+        error(fault, 0)
+    end
+    return if type(fault) == "string" then reword(fault, script_line()) else fault
+end
+
+-- Returns the results of pcall, which is the only function in Redis that replaces an error table with its text.
 local function caught(succeeded, ...)
     if succeeded then
         return true, ...
     end
-    local fault = ...
-    if is_fatal(fault) then
-        error(fault, 0)
-    elseif type(fault) == "string" then
-        return false, reword(fault, script_line())
+
+    local fault = catch(...)
+    if type(fault) ~= "table" then
+        return false, fault
     end
-    return false, if type(fault) == "table" and type(rawget(fault, "err")) == "string" then fault.err else fault
+    local text = fault.err
+    if type(text) == "string" or type(text) == "number" then
+        return false, text
+    end
+    return false, fault, text
 end
 
+-- Returns the results of xpcall.
 local function handled(handler, succeeded, ...)
     if succeeded then
         return true, ...
     end
-    return false, handler(...)
+    return false, (handler(catch(...)))
 end
 
 -- The redis table
@@ -124,6 +138,11 @@ function redis.log(level, ...)
     if select("#", ...) == 0 then
         raise("redis.log() requires two arguments or more.")
     end
+    level = tonumber(level) or raise("First argument must be a number (log level).")
+    if not (level > redis.LOG_DEBUG - 1 and level < redis.LOG_WARNING + 1) then
+        raise("Invalid log level.")
+    end
+
     local words = { ... }
     for index = 1, select("#", ...) do
         words[index] = tostring(words[index])
@@ -141,56 +160,8 @@ function redis.set_repl(...)
         raise("redis.set_repl() requires one argument.")
     end
     local flags = tonumber((...)) or 0
-    if flags <= -1 or flags >= 4 then
+    if not (flags > -1 and flags < 4) then
         raise("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
-    end
-end
-
--- The cjson table
-
-local JSON_DEFAULTS = table.freeze({
-    encode_max_depth = JSON_DEPTH_MAX, decode_max_depth = JSON_DEPTH_MAX, encode_invalid_numbers = false, encode_keep_buffer = true,
-})
-
-local cjson = { null = null }
-
-local function converted(result, fault)
-    if fault then
-        error(fault, 3)
-    end
-    return result
-end
-
-function cjson.encode(value)
-    return converted(encode(value, json_settings.encode_max_depth, json_settings.encode_invalid_numbers))
-end
-
-function cjson.decode(text)
-    if type(text) ~= "string" and type(text) ~= "number" then
-        error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
-    end
-    return converted(decode(tostring(text), json_settings.decode_max_depth))
-end
-
--- Each setting is a function that changes the value if it gets one, and returns the value.
-for name, default in JSON_DEFAULTS do
-    cjson[name] = function(value)
-        if value == nil then
-            return json_settings[name]
-        elseif type(default) == "number" then
-            value = math.floor(tonumber(value) or 0)
-            if not (value >= 1) then
-                error("bad argument #1 to '" .. name .. "' (expected integer between 1 and 2147483647)", 2)
-            end
-            value = math.min(value, JSON_DEPTH_MAX)
-        elseif value == "on" or value == "off" then
-            value = value == "on"
-        elseif type(value) ~= "boolean" then
-            error("bad argument #1 to '" .. name .. "' (invalid option)", 2)
-        end
-        json_settings = table.clone(json_settings)
-        json_settings[name] = value
-        return value
     end
 end
 
@@ -214,7 +185,14 @@ end
 
 -- The cmsgpack table
 
-local cmsgpack = {}
+local cmsgpack = { _NAME = "cmsgpack", _VERSION = "lua-cmsgpack 0.4.0" }
+
+local function converted(result, fault)
+    if fault then
+        error(fault, 3)
+    end
+    return result
+end
 
 function cmsgpack.pack(...)
     if select("#", ...) == 0 then
@@ -237,7 +215,7 @@ end
 
 function cmsgpack.unpack_limit(...)
     local count, input, limit, offset = select("#", ...), ...
-    limit = number_argument("unpack_limit", 2, count, limit)
+    limit = to_position(number_argument("unpack_limit", 2, count, limit))
     offset = if offset == nil then 0 else number_argument("unpack_limit", 3, count, offset)
     local results = converted(unpack_values(string_argument("unpack_limit", 1, count, input), limit, offset))
     return unpack(results, 1, results[0])
@@ -296,9 +274,10 @@ function bit.tohex(...)
     return sub(string.format(if digits < 0 then "%08X" else "%08x", bits), 9 - math.min(math.abs(digits), 8))
 end
 
--- Functions of Lua 5.1 that Luau lacks
+-- Base functions
 
-math.mod, string.gfind = math.fmod, string.gmatch
+-- The pause and the step multiplier of Redis's collector.
+local COLLECTOR_DEFAULT = 200
 
 -- A script cannot stop or tune the collector, because later scripts use the same interpreter.
 local function collect(option)
@@ -307,38 +286,35 @@ local function collect(option)
         return if option == "step" then true else 0
     elseif option == "count" then
         return collectgarbage("count")
-    elseif option == "stop" or option == "restart" or option == "setpause" or option == "setstepmul" then
+    elseif option == "stop" or option == "restart" then
         return 0
+    elseif option == "setpause" or option == "setstepmul" then
+        return COLLECTOR_DEFAULT
     end
     error("bad argument #1 to 'collectgarbage' (invalid option '" .. tostring(option) .. "')", 2)
 end
 
--- The environment
-
--- The most values that unpack returns, which is as many as a command can have arguments.
-local UNPACK_MAX = 250000
-
--- Dramatiq finds this limit with pcall. Luau's own error cannot be caught, because it may also mean that the memory has run out.
-function table.unpack(...)
-    local list, first, last = ...
-    if type(list) == "table" and (tonumber(last) or rawlen(list)) - (tonumber(first) or 1) >= UNPACK_MAX then
-        error("too many results to unpack (the limit is " .. UNPACK_MAX .. ")", 2)
-    end
-    return unpack(...)
+local function to_text(...)
+    return if (...) == null then "userdata: (nil)" else tostring(...)
 end
 
+-- The environment
+
 local environment = {
-    redis = table.freeze(redis), cjson = table.freeze(cjson), cmsgpack = table.freeze(cmsgpack), bit = table.freeze(bit),
-    server = redis, struct = struct, math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
+    redis = table.freeze(redis), cjson = cjson, cmsgpack = table.freeze(cmsgpack), bit = table.freeze(bit),
+    server = redis, struct = struct, math = math, string = string, table = table,
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
-    tonumber = tonumber, tostring = tostring, type = type, unpack = table.unpack, _VERSION = "Lua 5.1",
+    tonumber = tonumber, tostring = to_text, type = type, unpack = table.unpack, _VERSION = "Lua 5.1",
     collectgarbage = collect, gcinfo = gcinfo, os = table.freeze({ clock = os.clock }),
     pcall = function(...)
         return caught(pcall(...))
     end,
     xpcall = function(body, handler)
-        return handled(handler, caught(pcall(body)))
+        if type(handler) ~= "function" then
+            error(`bad argument #2 to 'xpcall' (function expected, got {type(handler)})`, 2)
+        end
+        return handled(handler, pcall(body))
     end,
 }
 environment._G = environment
@@ -353,7 +329,6 @@ setmetatable(environment, table.freeze({
     end,
 }))
 table.freeze(environment)
-table.freeze(getmetatable(""))
 
 local failed_line
 
@@ -363,8 +338,8 @@ local function note_line(fault)
 end
 
 -- Returns true and the result, nil and a fatal error, or false with the text and the line.
-local function run(code, ...)
-    json_settings, failed_line = JSON_DEFAULTS, nil
+local function run(random_state, code, ...)
+    running.random_state, running.json_settings, failed_line = random_state, false, nil
     local succeeded, result = xpcall(code, note_line, ...)
     keys, arguments = nil, nil
     if succeeded then
@@ -378,16 +353,16 @@ local function run(code, ...)
     return false, "ERR " .. reword(tostring(result), failed_line), failed_line
 end
 
-local function run_script(script, ...)
+local function run_script(random_state, script, ...)
     source_name = "user_script"
     keys, arguments = ...
-    return run(script)
+    return run(random_state, script)
 end
 
 -- A library's function gets its keys and arguments as parameters instead of as globals.
-local function run_function(callback, ...)
+local function run_function(random_state, callback, ...)
     source_name = "user_function"
-    return run(callback, ...)
+    return run(random_state, callback, ...)
 end
 
 return environment, run_script, run_function
