@@ -3,14 +3,14 @@
 //! an error for the client.
 
 mod classification;
+mod exceeded_limit;
 mod reporting;
 
 use std::borrow::Cow;
 
-use kvstore_service::{
-    AuthenticationFailure, RejectionReason, ServiceError, ViewError, log_limit_once,
-    log_setting_once,
-};
+use kvstore_service::{AuthenticationFailure, RejectionReason, ServiceError, ViewError};
+
+pub(crate) use self::exceeded_limit::{ExceededLimit, hold_exceeded_limits};
 
 pub(crate) const SYNTAX: CommandError = CommandError::text("ERR syntax error");
 pub(crate) const NOT_INTEGER: CommandError =
@@ -66,13 +66,13 @@ impl CommandError {
 
     /// Returns the error for a fixed limit that affects only this command, and logs it once.
     pub(crate) fn over_limit(name: &'static str, text: String) -> Self {
-        log_limit_once(name, &text);
+        ExceededLimit::Fixed { name, text: text.clone() }.log_or_hold();
         text.into()
     }
 
     /// Returns Redis's error for a string that would grow too large, and logs it once.
     pub(crate) fn string_too_large() -> Self {
-        log_setting_once("--max-value-bytes", &"a string would exceed max_value_bytes");
+        ExceededLimit::StringSize.log_or_hold();
         Self::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     }
 

@@ -12,7 +12,7 @@ use kvstore_types::Key;
 
 use crate::{
     data::{databases::DatabaseNumber, deadline::Deadline},
-    error::CommandError,
+    error::{CommandError, hold_exceeded_limits},
     handler::{
         properties::{CommandFlag, CommandKind, CommandOptions, KeyPositions},
         run_state::RunState,
@@ -58,11 +58,25 @@ pub(crate) struct CommandContext<'a> {
 impl CommandContext<'_> {
     /// Runs a command atomically, and records what it has read and written.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
-        let result = self.call_handler(spec, arguments);
+        let result = if self.view.may_guess() {
+            self.call_on_guesses(spec, arguments)
+        } else {
+            self.call_handler(spec, arguments)
+        };
 
         // A client can also cache an error such as `WRONGTYPE`.
         if self.client.tracking.is_some() && matches!(result, Ok(_) | Err(CommandError::Text(_))) {
             self.track_reads(spec, arguments)?;
+        }
+        result
+    }
+
+    /// Runs a command, and postpones the log messages about the limits that it exceeds.
+    #[inline(never)]
+    fn call_on_guesses(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
+        let (result, limits) = hold_exceeded_limits(|| self.call_handler(spec, arguments));
+        for limit in limits {
+            self.cause(SideEffect::LogLimit(limit))?;
         }
         result
     }

@@ -2,9 +2,15 @@
 //! [may guess](kvstore_service::TransactionView::may_guess) postpones them until its result is final,
 //! because a run on a wrong guess must leave no trace.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
 use bytes::Bytes;
 
 use crate::{
+    error::ExceededLimit,
     limits::POSTPONED_EFFECTS_BYTES_MAX,
     node::{
         state::RespNode,
@@ -15,6 +21,8 @@ use crate::{
 pub(crate) enum SideEffect {
     TrackRead(TrackerId, KeyRead),
     LogScriptMessage(String),
+    LogLimit(ExceededLimit),
+    KeepLibraryVariables(VariableChanges),
     LogUnsupportedCommand(Bytes),
     /// The name of a command, and an option that it lacks.
     LogUnsupportedOption(&'static str, Bytes),
@@ -25,6 +33,8 @@ impl SideEffect {
         match self {
             Self::TrackRead(id, read) => node.tracker.table.lock().track(id, read),
             Self::LogScriptMessage(text) => log_script_message(&text),
+            Self::LogLimit(limit) => limit.log(),
+            Self::KeepLibraryVariables(changes) => changes.keep(),
             Self::LogUnsupportedCommand(name) => node.unsupported.log(&[&name]),
             Self::LogUnsupportedOption(command, option) => {
                 node.unsupported.log_option(command, &option);
@@ -36,11 +46,35 @@ impl SideEffect {
         let content_bytes = match self {
             Self::TrackRead(_, read) => read.key.as_bytes().len() + read.name.len(),
             Self::LogScriptMessage(text) => text.len(),
+            Self::LogLimit(limit) => limit.text_bytes(),
+            Self::KeepLibraryVariables(_) => 0,
             Self::LogUnsupportedCommand(bytes) | Self::LogUnsupportedOption(_, bytes) => {
                 bytes.len()
             }
         };
         size_of::<Self>() + content_bytes
+    }
+}
+
+/// The changes that a function may have made to its library's variables. They cannot be postponed or
+/// undone, so dropping this value without applying it sets a flag that invalidates the variables.
+pub(crate) struct VariableChanges(Option<Arc<AtomicBool>>);
+
+impl VariableChanges {
+    pub(crate) const fn new(is_invalid: Arc<AtomicBool>) -> Self {
+        Self(Some(is_invalid))
+    }
+
+    fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for VariableChanges {
+    fn drop(&mut self) {
+        if let Some(is_invalid) = &self.0 {
+            is_invalid.store(true, Relaxed);
+        }
     }
 }
 

@@ -11,10 +11,11 @@ use super::{
     interpreter::{Interpreter, ScriptInterruption},
     library_loader::Evaluation,
     quota::ScriptQuota,
+    script_log::{hold_messages, take_messages},
 };
 use crate::{
     error::CommandError,
-    handler::command::CommandContext,
+    handler::{command::CommandContext, side_effects::SideEffect},
     limits::{LIBRARIES_BYTES_MAX, LIBRARY_HEAP_BYTES},
     node::{function_cache::CompiledLibrary, redis_version::RedisVersion},
 };
@@ -47,9 +48,16 @@ pub(crate) fn registered_functions(
     let quota = ScriptQuota { deadline, heap_bytes, is_on_thread: true };
     interpreter.apply_quota(quota);
 
+    if context.view.may_guess() {
+        hold_messages(&interpreter.lua);
+    }
     let chunk = interpreter.load_library(&library.bytecode);
     let result = chunk
         .and_then(|chunk| interpreter.evaluate_library(&chunk, Evaluation::Definitions, quota));
+    for text in take_messages(&interpreter.lua) {
+        context.cause(SideEffect::LogScriptMessage(text))?;
+    }
+
     let definitions = match result {
         Ok(definitions) => definitions,
         Err(ScriptInterruption::Failed(error)) => {

@@ -5,10 +5,18 @@
 //! one call to the next, so each token gets its own instance. Instances stay in the interpreter's
 //! heap, and their memory is reserved from a separate share.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
 use kvstore_service::{Budget, Caller, PermissionGrant, Reservation};
 use mlua::{Function, Table};
 
-use crate::limits::{LIBRARY_INSTANCES_BYTES_MAX, LIBRARY_INSTANCES_MAX};
+use crate::{
+    handler::side_effects::VariableChanges,
+    limits::{LIBRARY_INSTANCES_BYTES_MAX, LIBRARY_INSTANCES_MAX},
+};
 
 /// Luau collects garbage once its heap has doubled, so an instance needs more room than its size.
 const HEAP_BYTES_PER_BYTE: usize = 3;
@@ -40,6 +48,8 @@ struct KeptInstance {
     chunk: Function,
     /// `None` after a reset. The chunk stays, because loading it takes much longer than running it.
     callbacks: Option<Table>,
+    /// Whether a call that has used the variables was discarded afterwards.
+    is_invalid: Arc<AtomicBool>,
     _reservation: Reservation,
 }
 
@@ -60,7 +70,13 @@ impl LibraryInstances {
     /// Returns the functions of the caller's instance of a library.
     pub(super) fn callbacks(&self, library_sha: &str, caller: &Caller) -> Option<&Table> {
         let kept = self.instances.iter().find(|kept| kept.belongs_to(library_sha, caller))?;
-        kept.callbacks.as_ref()
+        if kept.is_invalid.load(Relaxed) { None } else { kept.callbacks.as_ref() }
+    }
+
+    /// Returns the changes of the call that has just used the caller's instance.
+    pub(super) fn changes(&self, library_sha: &str, caller: &Caller) -> Option<VariableChanges> {
+        let kept = self.instances.iter().find(|kept| kept.belongs_to(library_sha, caller))?;
+        Some(VariableChanges::new(Arc::clone(&kept.is_invalid)))
     }
 
     /// Discards the variables of the caller's instance, so that its next call evaluates the library.
@@ -87,6 +103,7 @@ impl LibraryInstances {
     ) {
         if let Some(kept) = self.find_mut(library_sha, caller) {
             kept.callbacks = Some(instance.callbacks);
+            kept.is_invalid = Arc::default();
             return;
         }
 
@@ -114,6 +131,7 @@ impl LibraryInstances {
             grants: caller.grants().to_vec(),
             chunk: instance.chunk,
             callbacks: Some(instance.callbacks),
+            is_invalid: Arc::default(),
             _reservation: reservation,
         });
     }

@@ -184,13 +184,20 @@ fn run_attempt(
         context.settings_mut().database = database;
     }
 
-    if guess_deadline.is_some()
-        && let ScriptEntry::Function { caller, .. } = invocation.entry
-    {
-        // The function may have kept a wrong guess in its library's variables.
-        interpreter.instances.borrow_mut().reset(invocation.sha, caller);
-    }
     let messages = take_messages(&interpreter.lua);
+    if let ScriptEntry::Function { caller, .. } = invocation.entry {
+        let mut instances = interpreter.instances.borrow_mut();
+        if guess_deadline.is_some() {
+            // The function may have kept a wrong guess in its library's variables.
+            instances.reset(invocation.sha, caller);
+        } else if context.view.may_guess()
+            && let Some(changes) = instances.changes(invocation.sha, caller)
+        {
+            // Another command of the transaction may guess wrong.
+            let effect = SideEffect::KeepLibraryVariables(changes);
+            context.cause(effect).map_err(ScriptInterruption::Failed)?;
+        }
+    }
     if result.is_err() && guess_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
         return Err(ScriptInterruption::Failed(context.view.cut_run_short().into()));
     }

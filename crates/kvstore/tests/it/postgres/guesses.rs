@@ -1,7 +1,7 @@
 //! Tests that the reads of a script share their round trips, and that a run on a wrong guess leaves
 //! no trace.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 use kvstore_testkit::{FAKE_CITUS_CATALOG, PostgresOptions, PostgresServer};
 
@@ -196,6 +196,53 @@ fn wrong_guess_publishes_logs_and_tracks_nothing() {
 }
 
 #[test]
+fn wrong_guess_logs_no_exceeded_limit() {
+    const LIMITS: [&str; 2] = ["'SETRANGE', 's', 500000000, 'x'", "'SELECT', 1000000"];
+    const WARNINGS: [&str; 2] = ["raise --max-value-bytes", "DB index is out of range"];
+
+    for (key, count) in [("present", 0), ("missing", 1)] {
+        let (node, _storage) = Backend::Postgres.start(&LISTEN);
+        let mut wire = RespClient::connect(&node);
+        succeed(&mut wire, "SET present 1");
+        for command in LIMITS {
+            let text = format!("if not redis.call('GET', '{key}') then redis.pcall({command}) end");
+            assert_eq!(wire.eval(&text), "nil");
+        }
+
+        let log = node.stop();
+        assert_eq!(WARNINGS.map(|text| log.matches(text).count()), [count; 2], "{key}: {log}");
+    }
+}
+
+#[test]
+fn wrong_guess_changes_neither_random_numbers_nor_json_settings() {
+    let (node, _storage) = Backend::Postgres.start(&LISTEN);
+    let mut wire = RespClient::connect(&node);
+    succeed(&mut wire, "SET present 1");
+
+    let text = "if not redis.call('GET', 'present') then \
+        math.randomseed(42) cjson.encode_max_depth(1) end \
+        return {cjson.encode_max_depth(), math.random(1e9), math.random(1e9)}";
+    let replies = BTreeSet::from_iter((0..30).map(|_| wire.eval(text)));
+    assert_eq!(replies.len(), 30, "{replies:?}");
+    assert!(replies.iter().all(|reply| reply.starts_with("[:1000 ")), "{replies:?}");
+}
+
+/// Otherwise a script that chooses a random key would prefer the missing ones.
+#[test]
+fn script_draws_the_same_numbers_after_a_wrong_guess() {
+    let (node, _storage) = Backend::Postgres.start(&LISTEN);
+    let mut wire = RespClient::connect(&node);
+    wire.eval("for i = 1, 1000 do redis.call('SET', 'key' .. i, 1) end");
+
+    // With new numbers, a script would be repeated until it draws a missing key.
+    let text = "return redis.call('EXISTS', 'key' .. math.random(2000))";
+    let found = (0..400).filter(|_| wire.eval(text) == ":1").count();
+    // The expected number is 200, and these bounds are eight standard deviations away from it.
+    assert!((120..=280).contains(&found), "{found} of 400 keys existed");
+}
+
+#[test]
 fn slow_run_on_a_wrong_guess_does_not_fail_the_script() {
     let (node, _storage) = Backend::Postgres.start(&[&LISTEN[..], &PRODUCTION_LIMITS].concat());
     let mut wire = RespClient::connect(&node);
@@ -252,5 +299,26 @@ fn wrong_guess_leaves_nothing_in_the_variables_of_a_library() {
         for _ in 0..10 {
             assert_eq!(wire.query("FCALL cached 1 hash"), ":1", "{read}");
         }
+    }
+}
+
+#[test]
+fn later_wrong_guess_leaves_nothing_of_an_earlier_command() {
+    const LIBRARY: &str = "#!lua name=once\nlocal is_done \
+        redis.register_function('once', function(keys) \
+        if not is_done then is_done = redis.call('SET', keys[1], 'written') end end)";
+    let (node, _storage) = Backend::Postgres.start(&LISTEN);
+    let mut wire = RespClient::connect(&node);
+    succeed(&mut wire, "SET present 1");
+
+    // Each version of the library starts with new variables, on whichever thread it runs.
+    for version in 0..10 {
+        let library = format!("{LIBRARY} -- {version}");
+        let loaded = wire.call(&[b"FUNCTION", b"LOAD", b"REPLACE", library.as_bytes()]);
+        assert_eq!(loaded.to_string(), "once");
+
+        let guess = "EVAL return(redis.call('GET','present')) 0";
+        succeed(&mut wire, &format!("MULTI; FCALL once 1 key{version}; {guess}; EXEC"));
+        assert_eq!(wire.query(&format!("GET key{version}")), "written");
     }
 }
