@@ -9,9 +9,7 @@ use kvstore_types::{
     limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
 };
 
-use crate::{
-    Permission, ServiceError, Session, collections::is_hash_head, limits::DOCUMENT_ATTEMPTS_MAX,
-};
+use crate::{Permission, ServiceError, Session, collections::is_hash_head};
 
 /// The result of reading multiple keys.
 #[derive(Debug)]
@@ -27,13 +25,6 @@ pub struct ReadManyResult {
     pub reservation: Reservation,
 }
 
-/// What to do about a hash that has changed since its head was read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OnChange {
-    Stop,
-    AcceptNewer,
-}
-
 impl Session<'_> {
     /// Reads up to [`READ_KEYS_MAX`] keys from one consistent snapshot.
     ///
@@ -47,34 +38,27 @@ impl Session<'_> {
         self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
 
-        let mut attempts = 0;
-        loop {
-            let ReservedRead { value: entries, reservation } =
-                self.store.read_many(keys, consistency).await?;
-            self.check_document_sizes(&entries)?;
+        let ReservedRead { value: entries, reservation } =
+            self.store.read_many(keys, consistency).await?;
+        self.check_document_sizes(&entries)?;
 
-            // If a paged hash changes during the last attempt too, it is returned in a newer state
-            // than the other entries.
-            attempts += 1;
-            let on_change = if attempts < DOCUMENT_ATTEMPTS_MAX {
-                OnChange::Stop
-            } else {
-                OnChange::AcceptNewer
-            };
-            let mut result = ReadManyResult { entries, applied, omits_fields: false, reservation };
-            if self.try_replace_heads(&mut result, consistency, on_change).await? {
-                return Ok(result);
+        let mut result = ReadManyResult { entries, applied, omits_fields: false, reservation };
+        if !self.try_replace_heads(&mut result, consistency).await? {
+            result.entries.clear();
+            for visible in Box::pin(self.read_documents_together(keys, consistency)).await? {
+                result.omits_fields |= visible.as_ref().is_some_and(|visible| visible.omits_fields);
+                result.entries.push(visible.map(|visible| visible.entry));
             }
         }
+        Ok(result)
     }
 
-    /// Replaces the heads of paged hashes with their documents. With `OnChange::Stop`, returns
-    /// `false` at the first hash that has changed since its head was read.
+    /// Replaces the heads of hashes with their documents. Returns `false` at the first hash that has
+    /// changed since its head was read.
     async fn try_replace_heads(
         &self,
         result: &mut ReadManyResult,
         consistency: Consistency,
-        on_change: OnChange,
     ) -> Result<bool, ServiceError> {
         for entry in &mut result.entries {
             let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
@@ -85,7 +69,7 @@ impl Session<'_> {
 
             // A hash whose fields have all expired looks like one that was deleted in the meantime.
             let has_changed = entry.as_ref().is_none_or(|read| read.header.revision != revision);
-            if has_changed && on_change == OnChange::Stop {
+            if has_changed {
                 return Ok(false);
             }
         }

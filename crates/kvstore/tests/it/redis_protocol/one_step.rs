@@ -9,11 +9,12 @@ use std::{
 use crate::support::{
     deployments::test_each_deployment,
     resp_client::{CommandArgs, RespClient, WireReply, script, split_command},
-    running::ServerProcess,
+    running::{JSON, ServerProcess},
 };
 
 test_each_deployment!(
     large_reads_are_not_torn,
+    http_reads_a_busy_hash_with_the_other_keys,
     keys_lists_a_renamed_key_once,
     scripts_that_count_keys_take_turns,
     large_delete_is_one_commit,
@@ -78,6 +79,23 @@ fn large_reads_are_not_torn(first: &ServerProcess, second: &ServerProcess) {
             assert!(found == ":0" || found == format!(":{count}"), "EXISTS finds {found}");
         });
     }
+}
+
+fn http_reads_a_busy_hash_with_the_other_keys(first: &ServerProcess, second: &ServerProcess) {
+    let fields: Vec<String> = names(3_000).map(|name| format!("{name} value")).collect();
+    let setup = format!("SET count 0; HSET hash count 0 {}", fields.join(" "));
+    assert_eq!(RespClient::connect(first).query(&setup), "+OK; :3001");
+
+    let source = "redis.call('INCR', KEYS[1]) redis.call('HINCRBY', KEYS[2], 'count', 1)";
+    while_repeating(second, &[script(source, &["count", "hash"])], 300, || {
+        let response = first.http("POST /kv-store/v1/read/", JSON, r#"{"keys":["count","hash"]}"#);
+        let revisions = response.split(r#""revision":"#).skip(1);
+        let numbers: Vec<_> = revisions.map(|rest| rest.split([',', '}']).next()).collect();
+        assert!(numbers.len() == 2, "{response:.300}");
+
+        let is_before_first_script = response.contains(r#""count":"0""#);
+        assert!(is_before_first_script || numbers.first() == numbers.last(), "{numbers:?}");
+    });
 }
 
 fn keys_lists_a_renamed_key_once(first: &ServerProcess, second: &ServerProcess) {

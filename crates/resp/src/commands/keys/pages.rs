@@ -43,16 +43,3 @@ pub(super) fn visit_headers(
 ) -> Result<PageRead, CommandError> {
     visit_page(context, listing, PAGE_ENTRIES_MAX, visit)
 }
-
-/// Returns the keys of the next page, which may be empty, or `None` after the last page.
-pub(super) fn next_page(
-    context: &mut CommandContext<'_>,
-    listing: &mut KeyListing,
-) -> Result<Option<Vec<Key>>, CommandError> {
-    let mut keys = Vec::new();
-    let read = visit_headers(context, listing, |key, _| {
-        keys.push(key.clone());
-        Ok(())
-    })?;
-    Ok(if read == PageRead::Visited { Some(keys) } else { None })
-}

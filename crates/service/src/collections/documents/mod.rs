@@ -155,6 +155,28 @@ impl Service {
         Ok(read.await??)
     }
 
+    /// Reads keys from one state of the store, even if hashes among them keep changing.
+    pub(crate) async fn read_documents_together(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Vec<Option<VisibleEntry>>, ServiceError> {
+        let form = FieldTtlListing::Object;
+        let read = |key: &Key| LiveRead {
+            key: key.clone(),
+            projection: Projection::Full,
+            form,
+            consistency,
+        };
+        let reads: Vec<LiveRead> = keys.iter().map(read).collect();
+
+        let caller = Arc::clone(Caller::unrestricted());
+        let read_all = move |view: &mut TransactionView| {
+            reads.iter().map(|read| read.run(view)).collect::<Result<_, ViewError>>()
+        };
+        Ok(self.read_snapshot(caller, keys.to_vec(), UNLIMITED_RETRIES, read_all).await??)
+    }
+
     /// Returns the current entry of a hash that keeps changing. Without snapshots, it gives up
     /// after a few conflicts, so that it cannot delay a watcher's other changes for long. It also
     /// returns `None` after any error.
