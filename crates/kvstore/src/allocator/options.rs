@@ -110,7 +110,7 @@ mod tests {
     fn option_numbers_match_the_linked_mimalloc_version() {
         assert_eq!(
             (mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)),
-            (1_000, 1)
+            (1_000, 2)
         );
         assert_eq!(mi_option_get(OPTION_COLLECT_INTERVAL), 10_000);
         assert_eq!(mi_option_get(OPTION_RECLAIM_ON_FREE), 0);

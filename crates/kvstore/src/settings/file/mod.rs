@@ -2,7 +2,7 @@
 
 mod value;
 
-use std::path::Path;
+use std::{ops::Range, path::Path};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Command};
@@ -46,9 +46,23 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
 
 fn parse_toml(text: &str) -> anyhow::Result<serde_json::Map<String, RawSetting>> {
     Toml::from_str(text).map_err(|error| {
-        let explained = error.span().and_then(|span| stray_text_error(text, span.start));
+        let mut offsets = error.span().into_iter().flat_map(|span| suspected_offsets(text, span));
+        let explained = offsets.find_map(|offset| stray_text_error(text, offset));
         explained.unwrap_or_else(|| error.into())
     })
+}
+
+/// Returns where the cause of a syntax error can begin. The parser takes stray text for a key or for
+/// part of a value, so its span can start after that text or before it.
+fn suspected_offsets(text: &str, span: Range<usize>) -> impl Iterator<Item = usize> {
+    let before = text.get(..span.start).unwrap_or_default();
+    let line = before.rsplit('\n').next().unwrap_or_default().trim_ascii_start();
+    let line_start = before.len() - line.len();
+
+    // The slashes in an unquoted URL do not begin a comment.
+    let is_in_url = |offset| text.get(..offset).is_some_and(|before| before.ends_with(':'));
+    let in_span = (span.start..=span.end).filter(move |offset| !is_in_url(*offset));
+    std::iter::once(line_start).chain(in_span)
 }
 
 /// Explains the syntax error at a byte offset, if its cause is well known.

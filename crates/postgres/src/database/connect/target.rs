@@ -327,8 +327,7 @@ impl ConnectTarget {
         );
 
         if let Some(limit) = shared_config.get_tcp_user_timeout() {
-            // The driver has read the number as seconds, but libpq defines it in milliseconds.
-            address_config.tcp_user_timeout(*limit / 1_000);
+            address_config.tcp_user_timeout(*limit);
         }
 
         address_config
