@@ -59,6 +59,7 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
         assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), value, "without Redis");
     }
     one.wait_for("the cache is off");
+    other.wait_for("the cache is off");
     assert_eq!(
         (&health(&one)["cache"]["state"], &health(&one)["cache"]["mode"]),
         (&"off".into(), &"fenced".into())

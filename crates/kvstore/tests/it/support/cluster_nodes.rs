@@ -25,7 +25,6 @@ impl TestCluster {
     pub(crate) fn new(machines: usize) -> Self {
         let mut cluster = Self::with_failovers(machines);
         cluster.set("KVSTORE_TIME_LIMITS", "long");
-        cluster.set("KVSTORE_REDIS_PROTECT_DB0", "false");
         cluster.set("KVSTORE_ELECTION_TIMEOUT_MS", "5000");
         cluster
     }
@@ -35,7 +34,9 @@ impl TestCluster {
         let (dir, members) = (TempDir::new().expect("a directory"), machines.min(3));
         let deployment =
             Deployment::new(BINARY.as_ref(), dir.path(), "node", members, machines - members);
-        Self { deployment: deployment.expect("ports"), dir }
+        let mut cluster = Self { deployment: deployment.expect("ports"), dir };
+        cluster.set("KVSTORE_REDIS_PROTECT_DB0", "false");
+        cluster
     }
 
     /// Lets the test break the network, and the disk and the clock of each node.

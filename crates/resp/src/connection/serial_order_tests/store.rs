@@ -67,8 +67,8 @@ impl Data {
         let headers: Vec<_> =
             batch.items().iter().map(|item| stored(&item.key).map(|entry| entry.header)).collect();
         let value = |key: &Key| {
-            let entry = stored(key).cloned().ok_or(())?;
-            Ok::<_, ()>(Value::from_stored(entry.value.ok_or(())?, entry.media_type))
+            let entry = stored(key).cloned().unwrap();
+            Value::new(entry.value.unwrap(), entry.media_type)
         };
 
         let revision = Revision(self.revision + 1);
