@@ -16,6 +16,7 @@ test_each_deployment!(
     large_reads_are_not_torn,
     http_reads_a_busy_hash_with_the_other_keys,
     keys_lists_a_renamed_key_once,
+    random_key_exists_for_its_script,
     scripts_that_count_keys_take_turns,
     large_delete_is_one_commit,
     flush_leaves_no_key_that_keeps_being_renamed,
@@ -113,6 +114,17 @@ fn keys_lists_a_renamed_key_once(first: &ServerProcess, second: &ServerProcess) 
             assert_eq!(elements(run(&mut wire, &listing)).len(), 1);
         });
     }
+}
+
+fn random_key_exists_for_its_script(first: &ServerProcess, second: &ServerProcess) {
+    let mut wire = RespClient::connect(first);
+    assert_eq!(wire.query("SET a 1"), "+OK");
+
+    let renames = ["RENAME a z", "RENAME z a"].map(split_command);
+    let command = script("return redis.call('EXISTS', redis.call('RANDOMKEY'))", &[]);
+    while_repeating(second, &renames, 300, || {
+        assert_eq!(run(&mut wire, &command).to_string(), ":1");
+    });
 }
 
 fn scripts_that_count_keys_take_turns(first: &ServerProcess, second: &ServerProcess) {

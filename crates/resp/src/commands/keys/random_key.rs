@@ -29,6 +29,10 @@ struct Sample {
 }
 
 pub(crate) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
+    if context.state.operation.is_compound() {
+        context.view.isolate_listings()?;
+    }
+
     let mut sample = Sample::read(context, None, None)?;
     while !sample.is_complete {
         sample = sample.choose_half(context)?;
