@@ -142,6 +142,7 @@ pub struct WriteBatch {
     frees_space: bool,
     receipts: Vec<(ForwardId, Receipt)>,
     request_count: usize,
+    recreated: Vec<usize>,
     /// The data for [`Self::listed_headers`].
     listed: Option<Box<(Revision, Vec<Header>)>>,
     /// Carries a [`CommitHold`], which asks the store to postpone its next commit until the batch
@@ -219,6 +220,7 @@ impl WriteBatch {
             frees_space: false,
             receipts: Vec::new(),
             request_count: 1,
+            recreated: Vec::new(),
             listed: None,
             hold: HoldSlot::default(),
         }
@@ -278,6 +280,21 @@ impl WriteBatch {
     #[must_use]
     pub const fn request_count(&self) -> usize {
         self.request_count
+    }
+
+    /// Marks the items at these indexes as writes that follow a delete of their key. Such an entry
+    /// gets a new creation time, but its version keeps counting, because the change feed reports no
+    /// delete.
+    #[must_use]
+    pub fn with_recreated(self, mut indexes: Vec<usize>) -> Self {
+        indexes.sort_unstable();
+        Self { recreated: indexes, ..self }
+    }
+
+    /// Returns the indexes from [`Self::with_recreated`] in ascending order.
+    #[must_use]
+    pub fn recreated(&self) -> &[usize] {
+        &self.recreated
     }
 
     /// Announces that another batch is likely to follow as soon as this one has its outcome. `hold`

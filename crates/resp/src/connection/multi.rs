@@ -219,7 +219,9 @@ impl MultiState {
 
         let keys: Vec<Key> =
             names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
-        let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
+        // The watch of a missing key also covers a marker.
+        let bytes: usize =
+            keys.iter().map(|key| key.as_bytes().len() + 2 * ITEM_OVERHEAD_BYTES).sum();
         let is_reserved = watched.reservation.grow(bytes as u64);
         if !is_reserved {
             return Err(waiting_commands_full());

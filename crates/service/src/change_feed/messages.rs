@@ -40,8 +40,23 @@ pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
 
 /// Like [`silence_marker_for`], but returns the write of the marker.
 pub(crate) fn silence_item_for(key: &Key) -> Option<Item> {
-    let mutation = Mutation::Put { value: Value::default(), ttl: ttl() };
-    silence_marker_for(key).map(|key| Item { key, mutation, condition: None })
+    silence_marker_for(key).map(marker_item)
+}
+
+/// Returns the key whose write tells the watches of other nodes that `key` has existed within a
+/// commit (`transactions/watches/mod.rs`). It has no colon after the prefix, so it is no message.
+pub(crate) fn transient_marker_for(key: &Key) -> Key {
+    let hash = blake3::hash(key.as_bytes()).to_hex();
+    Key::new(&format!("{PREFIX}{hash:.32}{RESERVED_SUFFIX}")).expect("the marker is a valid key")
+}
+
+/// Like [`transient_marker_for`], but returns the write of the marker.
+pub(crate) fn transient_item_for(key: &Key) -> Item {
+    marker_item(transient_marker_for(key))
+}
+
+fn marker_item(key: Key) -> Item {
+    Item { key, mutation: Mutation::Put { value: Value::default(), ttl: ttl() }, condition: None }
 }
 
 /// Returns the TTL of reserved entries.

@@ -77,6 +77,7 @@ pub fn evaluate<'a, E>(
 
     let mut effects = Effects::new(current.len(), revision, stamp);
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
+        effects.is_recreated = batch.recreated().binary_search(&index).is_ok();
         effects.add(index, item, stored, &value)?;
     }
     Ok(effects.into_evaluation(batch))
@@ -87,6 +88,8 @@ struct Effects<'a> {
     applied: Applied,
     changes: Vec<Change<'a>>,
     rejected_patches: Vec<FailedPatch>,
+    /// Whether the current item follows a delete of its key.
+    is_recreated: bool,
 }
 
 impl<'a> Effects<'a> {
@@ -97,6 +100,7 @@ impl<'a> Effects<'a> {
             applied: Applied { revision, stamp, items, values: Vec::new(), replayed: false },
             changes: Vec::with_capacity(item_count),
             rejected_patches: Vec::new(),
+            is_recreated: false,
         }
     }
 
@@ -156,7 +160,7 @@ impl<'a> Effects<'a> {
         let header = Header {
             version: live.map_or(1, |header| header.version + 1),
             revision,
-            created_at: live.map_or(stamp, |header| header.created_at),
+            created_at: live.filter(|_| !self.is_recreated).map_or(stamp, |live| live.created_at),
             updated_at: stamp,
             expires_at,
             value_len: value.len() as u64,
@@ -173,7 +177,7 @@ impl<'a> Effects<'a> {
 
     #[inline]
     fn into_evaluation(self, batch: &WriteBatch) -> Evaluation<'a> {
-        let Self { applied, changes, rejected_patches } = self;
+        let Self { applied, changes, rejected_patches, .. } = self;
         if !rejected_patches.is_empty() {
             return Evaluation::without_changes(Outcome::PatchFailed(rejected_patches));
         }

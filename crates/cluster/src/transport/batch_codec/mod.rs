@@ -1,7 +1,8 @@
 //! The wire format of writes that are forwarded to the leader. `reply.rs` has the reply.
 //!
 //! ```text
-//! batch    idempotency key and request hash (optional), items, space class, request count
+//! batch    idempotency key and request hash (optional), items, space class, request count,
+//!          indexes of the recreated items (omitted if there are none)
 //! item     key, condition, mutation
 //! restore  expected revision, items (each a key, a header and a value)
 //! ```
@@ -56,6 +57,10 @@ pub(crate) fn encode_batch(batch: &WriteBatch, class: SpaceClass) -> Bytes {
 
     put_space_class(&mut out, class, batch);
     out.put_varint(batch.request_count() as u64);
+    if !batch.recreated().is_empty() {
+        out.put_varint(batch.recreated().len() as u64);
+        batch.recreated().iter().for_each(|index| out.put_varint(*index as u64));
+    }
     out.into()
 }
 
@@ -80,7 +85,8 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass
     let class = take_space_class(body, &batch);
     // Earlier versions omit the count.
     let request_count = if body.rest.is_empty() { 1 } else { body.size()? };
-    Ok((batch.with_request_count(request_count), class))
+    let recreated = if body.rest.is_empty() { Vec::new() } else { body.list(BodyReader::size)? };
+    Ok((batch.with_request_count(request_count).with_recreated(recreated), class))
 }
 
 pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {

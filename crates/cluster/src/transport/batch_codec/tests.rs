@@ -32,6 +32,8 @@ fn request_count_follows_the_class_and_may_be_absent() {
         let merged = batch.clone().with_request_count(100);
         let body = encode_batch(&merged, class);
         assert_eq!(decode_batch(&body), Ok((merged, class)));
+        let recreating = batch.clone().with_recreated(vec![0]);
+        assert_eq!(decode_batch(&encode_batch(&recreating, class)), Ok((recreating, class)));
         let earlier = body.slice(..body.len() - 3 + class_bytes);
         assert_eq!(decode_batch(&earlier), Ok((batch.clone(), class)));
     }

@@ -7,8 +7,9 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::{
-    backend::{Backend, test_each_backend},
+    backend::Backend,
     cluster_nodes::TestCluster,
+    deployments::test_each_deployment,
     resp_client::{LISTEN, RespClient, assert_starts_with, encode, split_command},
     running::{JSON, ServerProcess, eventually},
 };
@@ -137,22 +138,41 @@ fn crash_during_a_flush_that_fits_a_transaction_leaves_all_keys_or_none() {
     assert_eq!(RespClient::connect(&server).query("DBSIZE"), ":0");
 }
 
-test_each_backend!(
-    larger_flush_deletes_exactly_the_keys_that_existed_at_its_start,
-    smallest_budget_deletes_many_keys,
-);
+test_each_deployment!(larger_flush_deletes_exactly_the_keys_that_existed_at_its_start);
 
-fn larger_flush_deletes_exactly_the_keys_that_existed_at_its_start(backend: Backend) {
-    let (server, _storage) = backend.start(&LISTEN);
-    let mut wire = RespClient::connect(&server);
+fn larger_flush_deletes_exactly_the_keys_that_existed_at_its_start(
+    server: &ServerProcess,
+    other: &ServerProcess,
+) {
+    // Each pair is the command that creates a key, and the pipeline that creates it again.
+    const RECREATIONS: [(&str, &str); 7] = [
+        ("SET KEY old", "DEL KEY; SET KEY new"),
+        ("SET KEY old", "MULTI; DEL KEY; SET KEY new; APPEND KEY er; EXEC"),
+        ("SET KEY old", "EVAL redis.call('DEL','KEY')redis.call('SET','KEY',1) 0"),
+        ("RPUSH KEY old", "MULTI; LPOP KEY; RPUSH KEY new; EXEC"),
+        ("HSET KEY old 1", "MULTI; HDEL KEY old; HSET KEY new 1; EXEC"),
+        ("SET KEY old", "SET z:source new; RENAME z:source KEY"),
+        ("SET KEY old", "COPY z:recreated KEY REPLACE"),
+    ];
+    let recreated: Vec<_> = (0..RECREATIONS.len()).map(|index| format!("z:{index}")).collect();
+
+    let mut wire = RespClient::connect(server);
     wire.fill(names(MANY_KEYS));
-    assert_eq!(wire.query("MSET z:recreated old z:busy 0"), "+OK");
+    assert_eq!(wire.query("MSET z:recreated old z:busy 0 z:undone 0"), "+OK");
+    for (key, (creation, _)) in recreated.iter().zip(RECREATIONS) {
+        wire.query(&creation.replace("KEY", key));
+    }
 
-    let mut flushing = send(&server, "FLUSHDB");
+    let mut flushing = send(other, "FLUSHDB");
     eventually("the first key is gone", || wire.query("EXISTS k0") == ":0");
-    assert_eq!(wire.query("DEL z:recreated"), ":1", "the flush has not reached the key yet");
+    assert_eq!(wire.query("DEL z:recreated"), ":1");
     assert_eq!(wire.query("SET z:recreated new; INCR z:twice"), "+OK; :1");
     assert_eq!(wire.query("INCR z:twice"), ":2");
+    for (key, (_, recreation)) in recreated.iter().zip(RECREATIONS) {
+        wire.query(&recreation.replace("KEY", key));
+    }
+    wire.query("MULTI; EVAL redis.call('DEL','z:undone')error('no') 0; SET z:undone 1 XX; EXEC");
+    assert_eq!(wire.query("EXISTS z:busy"), ":1", "the flush has not reached these keys yet");
 
     let mut created = 0;
     while !flushing.has_reply() {
@@ -162,11 +182,19 @@ fn larger_flush_deletes_exactly_the_keys_that_existed_at_its_start(backend: Back
     }
     assert_eq!(flushing.next(), "+OK");
 
-    assert_eq!(wire.query("MGET z:recreated z:twice z:busy"), "[new 2 nil]");
-    assert_eq!(wire.query("DBSIZE"), format!(":{}", created + 2));
+    assert_eq!(wire.query("MGET z:recreated z:twice z:busy z:undone"), "[new 2 nil nil]");
+    for (key, (_, recreation)) in recreated.iter().zip(RECREATIONS) {
+        assert_eq!(wire.query(&format!("EXISTS {key}")), ":1", "{recreation}");
+    }
+    assert_eq!(wire.query("DBSIZE"), format!(":{}", created + 2 + recreated.len()));
 }
 
-fn smallest_budget_deletes_many_keys(backend: Backend) {
+#[test]
+fn smallest_budget_deletes_many_keys() {
+    [Backend::Embedded, Backend::Postgres].into_iter().for_each(delete_with_smallest_budget);
+}
+
+fn delete_with_smallest_budget(backend: Backend) {
     const KEYS: usize = 60_000;
     let (server, _storage) = backend.start(&[&LISTEN[..], &["--memory-mb", "64"]].concat());
     let mut wire = RespClient::connect(&server);

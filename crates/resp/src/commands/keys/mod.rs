@@ -87,6 +87,7 @@ fn copy_value(
     if must_keep_destination(view, from, to, if_exists)? {
         return Ok(TransferOutcome::DestinationKept);
     }
+    view.delete(to)?;
 
     // Hidden entries name the key of some collections: the owner record of a tree, and the reminder
     // to delete a hash's expired fields. Copying only the value would leave those entries behind.
@@ -110,6 +111,8 @@ fn move_value(
     if must_keep_destination(view, from, to, if_exists)? {
         return Ok(TransferOutcome::DestinationKept);
     }
+    // The destination becomes a new key, which a running flush must spare.
+    view.delete(to)?;
 
     // The hidden entries that name a collection's key (see `copy_value`) must follow the value.
     match Collection::kind_bound_to_key(&content) {

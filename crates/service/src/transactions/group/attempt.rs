@@ -313,7 +313,10 @@ impl TransactionGroup {
         };
 
         match verdict {
-            Verdict::Accepted => Ok(AttemptOutcome::Committed),
+            Verdict::Accepted => {
+                self.service.transactions.watches.record_transient(&changes.transient_keys);
+                Ok(AttemptOutcome::Committed)
+            }
             Verdict::SomeTransactionsFailed => Ok(AttemptOutcome::Invalidated),
             Verdict::KeysChanged(keys) => {
                 for transaction in &mut self.transactions {
@@ -343,10 +346,6 @@ impl TransactionGroup {
             && let Some(handover) = &mut self.handover
         {
             handover.record_write(&batch, started.elapsed());
-        }
-
-        if matches!(result, Ok(BatchWriteOutcome::Applied(_) | BatchWriteOutcome::Unchanged)) {
-            self.service.transactions.watches.record_deletes(&batch);
         }
 
         match result {

@@ -202,6 +202,6 @@ impl TransactionView {
     }
 }
 
-fn is_ordinary_key(key: &str) -> bool {
+pub(super) fn is_ordinary_key(key: &str) -> bool {
     !messages::is_reserved(key) && !is_part(key)
 }

@@ -45,7 +45,7 @@ use self::{
     current::CurrentTransaction,
     limits::ViewLimits,
     part_cache::PartCache,
-    slots::{KeySlot, Slots},
+    slots::{KeySlot, SlotItems, Slots},
     store_reader::StoreReader,
     validation::ReadValidation,
 };
@@ -62,6 +62,7 @@ pub use self::{
 use super::MissingKeyWatch;
 use crate::{
     Caller, CollectionSettings, CommitRevisions, DeletionAudit, LongName, Service, ServiceError,
+    change_feed::messages,
     collections::{CheckedPages, PageCache},
     limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
 };
@@ -93,6 +94,8 @@ pub struct TransactionView {
 pub(super) struct PendingCommit {
     /// `None` if there is nothing to commit or validate. This fails if there are too many items.
     pub(super) batch: Result<Option<WriteBatch>, BatchError>,
+    /// The keys that the transactions have created and deleted again.
+    pub(super) transient_keys: Vec<Key>,
     /// The keys that changed while the transactions ran.
     pub(super) changed_keys: HashSet<Key>,
     /// The time of the latest write that was newer than the view.
@@ -445,16 +448,22 @@ impl TransactionView {
         let guessed_run = self.take_guessed_run();
         let slot_count = self.slots.len();
         let mut name_writes = self.name_writes();
-        let mut items = self.slots.into_items();
+        let SlotItems { mut items, recreated, transient_keys } = self.slots.into_items();
         items.append(&mut name_writes);
+        if !transient_keys.is_empty() && self.reader.is_store_shared() {
+            items.extend(transient_keys.iter().map(messages::transient_item_for));
+        }
 
         // Reads need no validation if they are known to show one state of the store.
         let are_reads_consistent =
             self.reader.has_snapshot() || self.validation.is_consistent(slot_count, items.len());
         let only_reads = items.iter().all(|item| item.mutation == Mutation::Check);
         let needs_no_batch = items.is_empty() || (only_reads && are_reads_consistent);
-        let batch =
-            if needs_no_batch { Ok(None) } else { WriteBatch::last_of_each(items).map(Some) };
+        let batch = if needs_no_batch {
+            Ok(None)
+        } else {
+            WriteBatch::last_of_each(items).map(|batch| Some(batch.with_recreated(recreated)))
+        };
 
         // The next group can reuse the pages of a remote store. Local pages are cheap to read
         // again. If the store has no common snapshot, each page needs its own condition.
@@ -462,6 +471,7 @@ impl TransactionView {
 
         PendingCommit {
             batch,
+            transient_keys,
             guessed_run,
             later_write: self.validation.later_write().unwrap_or(Timestamp::ZERO),
             has_read_on_demand: self.validation.has_read_on_demand(),

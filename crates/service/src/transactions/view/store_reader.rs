@@ -98,6 +98,11 @@ impl StoreReader {
         self.reads_locally
     }
 
+    /// Returns whether other nodes use the store too.
+    pub(super) fn is_store_shared(&self) -> bool {
+        !self.reads_locally || self.store().cluster().is_some()
+    }
+
     pub(super) const fn consistency(&self) -> Consistency {
         self.consistency
     }

@@ -4,6 +4,9 @@
 //! after it has been created and deleted again. A [`MissingKeyWatch`] learns about such writes from
 //! the change feed (`watched_keys.rs`). Without a feed, it asks the store for the keys' last writes,
 //! which the store remembers for a limited time.
+//!
+//! A *transient* key is created and deleted within one commit, so it is never stored. If other nodes
+//! share the store, that commit writes a marker in its place, and a watch covers that marker too.
 
 mod watched_keys;
 
@@ -14,7 +17,7 @@ use kvstore_types::{Consistency, Key, Projection, Revision, Timestamp};
 
 pub(super) use self::watched_keys::WatchedKeys;
 use super::concurrent_reads::read_concurrently;
-use crate::{Permission, ServiceError, Session};
+use crate::{Permission, ServiceError, Session, change_feed::messages};
 
 type KeyRevisions = Vec<(Key, Option<Revision>)>;
 
@@ -65,7 +68,9 @@ impl Session<'_> {
             feed_gaps: None,
             last_writes: None,
         });
-        Box::pin(watch.add(keys, self.store_clock())).await?;
+        let markers = keys.iter().map(messages::transient_marker_for);
+        let covered: Vec<Key> = keys.iter().cloned().chain(markers).collect();
+        Box::pin(watch.add(&covered, self.store_clock())).await?;
 
         // The watch does not notice a key that was created just before it began.
         self.read_revisions(keys).await

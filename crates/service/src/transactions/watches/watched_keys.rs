@@ -11,7 +11,7 @@ use std::{
 
 use foldhash::HashMap;
 use kvstore_storage::{Store, StoreError};
-use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Key, Mutation, Projection, WriteBatch};
+use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Key, Projection};
 
 use crate::limits::{WATCH_FEED_EVENTS, WATCH_FEED_INTERVAL};
 
@@ -84,13 +84,12 @@ impl WatchedKeys {
         counts.iter().any(|(key, count)| table.keys.get(key).is_none_or(|key| key.writes != *count))
     }
 
-    /// Counts the deletes of a transaction's commit. The store reports nothing for a key that the
-    /// same commit has created.
+    /// Counts the keys that a commit of this node has created and deleted again. The store reports
+    /// nothing for them.
     #[inline]
-    pub(in crate::transactions) fn record_deletes(&self, batch: &WriteBatch) {
-        if self.has_keys.load(Ordering::SeqCst) {
-            let deletes = batch.items().iter().filter(|item| item.mutation == Mutation::Delete);
-            self.count_writes(deletes.map(|item| &item.key));
+    pub(in crate::transactions) fn record_transient(&self, keys: &[Key]) {
+        if !keys.is_empty() && self.has_keys.load(Ordering::SeqCst) {
+            self.count_writes(keys.iter());
         }
     }
 

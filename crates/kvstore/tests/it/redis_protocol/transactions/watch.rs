@@ -10,6 +10,7 @@ use crate::support::{
 test_each_deployment!(
     voucher_is_redeemed_once,
     every_write_of_a_missing_key_fails_exec,
+    key_that_exists_only_within_one_commit_fails_exec,
     other_commands_do_not_fail_exec,
 );
 
@@ -17,6 +18,7 @@ test_each_deployment!(
 fn rows_of_deleted_keys_replace_the_change_feed() {
     postgres_with_changes("off", voucher_is_redeemed_once);
     postgres_with_changes("off", every_write_of_a_missing_key_fails_exec);
+    postgres_with_changes("off", key_that_exists_only_within_one_commit_fails_exec);
     postgres_with_changes("off", other_commands_do_not_fail_exec);
 }
 
@@ -76,6 +78,9 @@ fn other_commands_do_not_fail_exec(first: &ServerProcess, second: &ServerProcess
         ("PING", "MULTI; GET KEY; INCR counter; EXEC"),
         ("PING", "MULTI; DEL KEY; INCR counter; EXEC"),
         ("PING", "WATCH KEY; MULTI; INCR counter; EXEC"),
+        ("PING", "SUNIONSTORE KEY nothing; SORT nothing STORE KEY"),
+        ("PING", "MULTI; SET KEY2 1; DEL KEY2; EXEC"),
+        ("PING", "EVAL redis.call('SET','KEY',1)error('undone') 0"),
         ("SET KEY 1", "MULTI; GET KEY; INCR counter; EXEC"),
     ]
     .into_iter()
@@ -91,19 +96,31 @@ fn other_commands_do_not_fail_exec(first: &ServerProcess, second: &ServerProcess
     }
 }
 
-#[test]
-fn key_that_exists_only_within_one_commit_fails_exec() {
-    let (server, _dir) = crate::support::resp_client::start(&[]);
-    let mut watcher = RespClient::connect(&server);
-    for writes in [
-        "SET key 1; DEL key",
-        "MULTI; RPUSH key 1; LPOP key; EXEC",
-        "MULTI; HSET key field 1; HDEL key field; EXEC",
-        "EVAL redis.call('SET','key',1)redis.call('DEL','key') 0",
-    ] {
-        assert_eq!(watcher.query("WATCH key"), "+OK");
-        RespClient::connect(&server).query(writes);
-        assert_eq!(watcher.query("MULTI; SET out 1; EXEC"), "+OK; +QUEUED; nil", "{writes}");
+fn key_that_exists_only_within_one_commit_fails_exec(
+    first: &ServerProcess,
+    second: &ServerProcess,
+) {
+    let long_name = "long".repeat(100);
+    let writes = [
+        "SET KEY 1; DEL KEY",
+        "MULTI; RPUSH KEY 1; LPOP KEY; EXEC",
+        "MULTI; HSET KEY field 1; HDEL KEY field; EXEC",
+        "MULTI; DEL KEY; SET KEY 1; RENAME KEY elsewhere; EXEC",
+        "EVAL redis.call('SET','KEY',1)redis.call('DEL','KEY') 0",
+    ];
+
+    for (watcher, writer) in [(first, second), (second, first)] {
+        let mut watcher = RespClient::connect(watcher);
+        let mut writer = RespClient::connect(writer);
+        for writes in writes {
+            for key in ["key", &long_name] {
+                assert_eq!(watcher.query(&format!("WATCH {key}")), "+OK");
+                writer.query(&writes.replace("KEY", key));
+                let replies = watcher.query("MULTI; SET out 1; EXEC");
+                assert_eq!(replies, "+OK; +QUEUED; nil", "{writes}");
+            }
+        }
+        assert_eq!(writer.query("DBSIZE; KEYS *"), ":1; [elsewhere]");
     }
 }
 

@@ -14,7 +14,7 @@ use kvstore_types::{
 use smallvec::SmallVec;
 
 use self::undo_log::{UndoLog, UndoPosition};
-use super::value::TransactionValue;
+use super::{listings::is_ordinary_key, value::TransactionValue};
 use crate::collections::{is_paged_head, is_part};
 
 pub(super) struct Slots {
@@ -31,6 +31,16 @@ pub(super) struct Slots {
 pub(super) struct WrittenSize {
     pub(super) keys: usize,
     pub(super) bytes: usize,
+}
+
+/// The items of the batch that commits the slots. An item has only the last write of its key, so the
+/// other fields tell what the earlier writes have done.
+pub(super) struct SlotItems {
+    pub(super) items: Vec<Item>,
+    /// The indexes of the items whose key was deleted and created again.
+    pub(super) recreated: Vec<usize>,
+    /// The keys that were created and deleted again, so that the store may never see them.
+    pub(super) transient_keys: Vec<Key>,
 }
 
 /// The state to which the pending writes can be rolled back.
@@ -171,11 +181,24 @@ impl Slots {
         self.written = savepoint.written;
     }
 
-    /// Returns the items of the batch that commits the slots.
-    pub(super) fn into_items(self) -> Vec<Item> {
-        let mut items = Vec::with_capacity(self.slots.len());
-        items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
-        items
+    pub(super) fn into_items(self) -> SlotItems {
+        let items = Vec::with_capacity(self.slots.len());
+        let mut result = SlotItems { items, recreated: Vec::new(), transient_keys: Vec::new() };
+
+        for slot in self.slots {
+            if slot.history.has_put && slot.history.has_delete && is_ordinary_key(slot.key.as_str())
+            {
+                match (&slot.change, &slot.stored) {
+                    (PendingWrite::Put(_), StoredEntry::Absent)
+                    | (PendingWrite::Delete, StoredEntry::Present(_))
+                    | (PendingWrite::Unchanged, _) => {}
+                    (PendingWrite::Put(_), _) => result.recreated.push(result.items.len()),
+                    (PendingWrite::Delete, _) => result.transient_keys.push(slot.key.clone()),
+                }
+            }
+            result.items.extend(slot.into_item());
+        }
+        result
     }
 
     #[inline]
@@ -207,6 +230,7 @@ pub(super) struct KeySlot {
     stored: StoredEntry,
     dependency: ReadDependency,
     change: PendingWrite,
+    history: WriteHistory,
     /// The latest pending value that is known to be valid JSON.
     valid_json: Option<Bytes>,
     /// The number of the last transaction that used the key, or 0 for none.
@@ -222,6 +246,7 @@ impl KeySlot {
             stored: StoredEntry::Unread,
             dependency: ReadDependency::Nothing,
             change: PendingWrite::Unchanged,
+            history: WriteHistory { has_put: false, has_delete: false },
             valid_json: None,
             last_user: 0,
             saved_at_depth: 0,
@@ -411,6 +436,20 @@ impl PendingWrite {
 
     fn value_bytes(&self) -> usize {
         self.value().map_or(0, |value| value.bytes.len())
+    }
+}
+
+/// The kinds of pending writes that a slot has had.
+#[derive(Clone, Copy)]
+struct WriteHistory {
+    has_put: bool,
+    has_delete: bool,
+}
+
+impl WriteHistory {
+    const fn add(&mut self, change: &PendingWrite) {
+        self.has_put |= matches!(change, PendingWrite::Put(_));
+        self.has_delete |= matches!(change, PendingWrite::Delete);
     }
 }
 

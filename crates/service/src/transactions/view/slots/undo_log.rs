@@ -1,7 +1,7 @@
 //! The undo log that implements the nested savepoints of a transaction. It has at most one record
 //! per key and open savepoint, however often the transaction overwrites the key.
 
-use super::{KeySlot, PendingWrite};
+use super::{KeySlot, PendingWrite, WriteHistory};
 
 #[derive(Default)]
 pub(super) struct UndoLog {
@@ -14,6 +14,7 @@ pub(super) struct UndoLog {
 struct UndoRecord {
     slot: usize,
     change: PendingWrite,
+    history: WriteHistory,
     saved_at_depth: u32,
 }
 
@@ -29,12 +30,19 @@ impl UndoLog {
     /// Replaces the pending write of a slot.
     pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
         let Some(slot) = slots.get_mut(index) else { return };
+        let history = slot.history;
+        slot.history.add(&change);
         let previous = std::mem::replace(&mut slot.change, change);
         let saved_at_depth = std::mem::replace(&mut slot.saved_at_depth, self.depth);
 
         let is_first_change = saved_at_depth != self.depth;
         if is_first_change {
-            self.records.push(UndoRecord { slot: index, change: previous, saved_at_depth });
+            self.records.push(UndoRecord {
+                slot: index,
+                change: previous,
+                history,
+                saved_at_depth,
+            });
         }
     }
 
@@ -65,6 +73,7 @@ impl UndoLog {
         for record in self.records.drain(start..) {
             if let Some(slot) = slots.get_mut(record.slot) {
                 slot.change = record.change;
+                slot.history = record.history;
                 slot.saved_at_depth = record.saved_at_depth;
             }
         }
