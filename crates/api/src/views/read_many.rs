@@ -29,8 +29,7 @@ use crate::{
 /// Reads all keys from one consistent snapshot, unless `snapshot` is false. The response contains
 /// an entry or null for each key, in request order.
 ///
-/// A large Redis hash that keeps changing can be newer than the other entries. On Citus, the
-/// response can contain part of a batch.
+/// On Citus, the response can contain part of a batch.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/read/",
