@@ -46,7 +46,7 @@ impl CommandCall {
         self.spec.may_block() || self.spec.reads_undeclared_keys(&self.arguments)
     }
 
-    /// Returns whether the call deletes so many keys that it has its own way to run if it is not part
+    /// Returns whether the call is a large delete, which has a dedicated way to run if it is not part
     /// of a transaction.
     pub(crate) fn is_bulk_deletion(&self) -> bool {
         self.spec.kind == CommandKind::Flush || self.spec.deletes_in_bulk(self.len_with_name())

@@ -24,7 +24,7 @@ pub(super) struct EncodeSettings {
     pub(super) sparse_safe_length: i64,
 }
 
-/// What becomes of infinity and NaN.
+/// The encoding of infinity and NaN.
 #[derive(Clone, Copy)]
 pub(super) enum InvalidNumbers {
     Rejected,

@@ -77,7 +77,7 @@ impl Channel {
     /// Returns the key of a message. `number` distinguishes the messages of one batch.
     pub(crate) fn message_key(&self, number: usize, audience: Audience) -> Option<Key> {
         let key = |mark| Key::new(&format!("{}{mark}{number}{RESERVED_SUFFIX}", self.key.as_str()));
-        // The longest names leave no room for a mark before four digits.
+        // The longest names leave no space for a mark before four digits.
         key(audience.mark()).or_else(|_| key("")).ok()
     }
 

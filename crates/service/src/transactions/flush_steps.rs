@@ -188,7 +188,7 @@ fn delete_covered(
         }
     }
 
-    // The audit also gives the transaction a commit of its own. It therefore decides on stored
+    // The audit also gives the transaction a separate commit. It therefore decides on stored
     // entries, and never on the pending writes of another transaction.
     view.mark_as_removal();
     view.audit_on_commit(audit);

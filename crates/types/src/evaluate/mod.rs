@@ -157,10 +157,11 @@ impl<'a> Effects<'a> {
     ) {
         let Applied { revision, stamp, .. } = self.applied;
         let live = live_header(stored, stamp);
+        let original = if self.is_recreated { None } else { live };
         let header = Header {
             version: live.map_or(1, |header| header.version + 1),
             revision,
-            created_at: live.filter(|_| !self.is_recreated).map_or(stamp, |live| live.created_at),
+            created_at: original.map_or(stamp, |header| header.created_at),
             updated_at: stamp,
             expires_at,
             value_len: value.len() as u64,

@@ -1,5 +1,5 @@
 //! Implements `FLUSHDB` and `FLUSHALL` in one transaction. They delete only the keys that the caller
-//! may write. `execution/removals/flush_task.rs` runs a flush that is a command of its own.
+//! may write. `execution/removals/flush_task.rs` runs a flush outside a block or script.
 
 use bytes::Bytes;
 use kvstore_service::{Caller, DeletionAudit, ViewError};

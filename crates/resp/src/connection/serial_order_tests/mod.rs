@@ -96,7 +96,7 @@ fn shared(data: &Data) -> Arc<Mutex<Data>> {
     Arc::new(Mutex::new(data.clone()))
 }
 
-/// What the clients of a round have seen.
+/// The replies that the clients of a round have received.
 #[derive(Debug, PartialEq)]
 struct History {
     reply: Reply,
@@ -185,7 +185,7 @@ async fn replay(initial: &Data, round: &Round, order: &[Option<&Step>]) -> Histo
     History { reply, step_replies, final_data: client.run(&rounds::dump()).await }
 }
 
-/// A connection to a node of its own.
+/// A connection to a separate node.
 struct Client {
     node: Arc<RespNode>,
     caller: Arc<Caller>,

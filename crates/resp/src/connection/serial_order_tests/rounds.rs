@@ -86,7 +86,7 @@ pub(super) enum Step {
     PassDeadline,
 }
 
-/// One transaction, and the steps that another node takes while it is under way.
+/// One transaction, and the steps that another node takes while it is in progress.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) transaction: Transaction,

@@ -1,4 +1,4 @@
-//! Runs `FLUSHDB` and `FLUSHALL` as commands of their own. A flush of many keys takes longer than
+//! Runs `FLUSHDB` and `FLUSHALL` outside blocks and scripts. A flush of many keys takes longer than
 //! clients wait, so it has its own task and session, and finishes even if its client leaves.
 //!
 //! A flush first tries one transaction. If it has too many keys for that, or other writes keep

@@ -82,7 +82,7 @@ pub struct TransactionView {
     /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
     now: Timestamp,
-    /// Whether a closure has begun to run, after which `now` stands still.
+    /// Whether a closure has begun to run, after which `now` is fixed.
     has_begun: bool,
     /// Whether the client has asked a cluster node for its own data, so that nothing is committed.
     is_local_read: bool,

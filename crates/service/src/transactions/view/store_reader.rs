@@ -380,7 +380,7 @@ impl StoreReader {
         })
     }
 
-    /// Like [`Self::wait_for`], but needs no thread if a local store can answer at once.
+    /// Like [`Self::wait_for`], but needs no thread if a local store can respond at once.
     pub(super) fn wait_unless_ready<T, F: Future<Output = Result<T, StoreError>>>(
         &mut self,
         read: impl Fn() -> F,

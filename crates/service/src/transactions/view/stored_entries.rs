@@ -4,7 +4,7 @@
 //! - **Revisions.** A key has one revision in a view. That includes the discarded runs on wrong
 //!   guesses, from which the view has kept the pages of collections. Another revision is a conflict.
 //! - **Time.** The view's time is no earlier than any write that it sees, as far as deadlines could
-//!   show it. The time moves up until the first closure runs, and then stands still. A newer entry
+//!   show it. The time moves up until the first closure runs, and then stays fixed. A newer entry
 //!   is then a conflict if the view has a deadline, and the next attempt starts at its time.
 //!
 //! The parts of a collection need neither rule, because the entry of its head stands for them.
