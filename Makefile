@@ -124,8 +124,8 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
 	$(RUN_TESTS) --nocapture --jobs 1
 
-# FROM names the commit to upgrade from. The default is the previous release, 0.1.0.
-FROM ?= 9a391e4d
+# FROM names the commit to upgrade from. The default is the previous release, 0.2.0.
+FROM ?= ec6836ca
 # Some tests need a binary from before a certain feature.
 WITHOUT_COLLECTIONS := 3701b02
 WITHOUT_RESERVE := 96166b99
