@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import json
+import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 from sources import SUFFIXES, Exceptions, Sources
@@ -73,9 +77,42 @@ def typescript(sources: Sources) -> Iterator[Result]:
     for name in sources.to_type_check("javascript"):
         project = "crates/api/web/types" if name.startswith("crates/api/web/") else "scripts/lint"
         projects.setdefault(project, []).append(name)
-    script = ROOT / "scripts/lint/check-types.mjs"
     for project, names in projects.items():
-        yield from run(sources.root, ["node", script, ROOT / project], names)
+        yield check_types(sources.root, ROOT / project, names)
+
+
+def check_types(root: Path, project: Path, names: list[str]) -> Result:
+    """Reports only the errors in these files, because their imports may be in exceptions.toml."""
+    with ExitStack() as cleanup:
+        files: dict[str, str] = {}
+        for name in names:
+            path = root / name
+            if path.suffix not in SUFFIXES["javascript"]:
+                # TypeScript needs an extension, and relative imports need the same directory.
+                copy = cleanup.enter_context(
+                    tempfile.NamedTemporaryFile(dir=path.parent, suffix=".js")
+                )
+                path = Path(shutil.copy(path, copy.name))
+            files[str(path)] = name
+
+        config = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), "tsconfig.json")
+        settings = {"extends": str(project / "tsconfig.json"), "files": list(files), "include": []}
+        config.write_text(json.dumps(settings))
+        command: list[str | Path] = [NODE_TOOLS / "tsc", "--pretty", "false", "--project", config]
+        result = subprocess.run(command, cwd=root, capture_output=True, text=True)
+
+    # The details of an error follow it on indented lines.
+    errors = re.findall(r"^\S.*\n(?:[ \t].*\n)*", result.stdout, re.MULTILINE)
+    output = ""
+    for error in errors:
+        place = re.match(r"(.+?)\(\d+,\d+\): ", error)
+        if place is None or place[1].endswith("tsconfig.json"):
+            output += error
+        elif own_name := files.get(os.path.abspath(root / place[1])):
+            output += own_name + error.removeprefix(place[1])
+
+    status = result.returncode if output or not errors else 0
+    return subprocess.CompletedProcess(command, status, output, result.stderr)
 
 
 CHECKS = {check.__name__: check for check in (shellcheck, ruff, mypy, oxlint, typescript)}

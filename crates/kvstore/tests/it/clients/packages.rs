@@ -89,7 +89,7 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     run_script(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
     run_script(
         r#"exec >&2
-        tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
+        tsc --ignoreConfig --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
         node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
         node --no-experimental-require-module -e 'assert.equal(require("@kvstore/client").KvError, require("@kvstore/client/node").KvError)'"#,
     );
