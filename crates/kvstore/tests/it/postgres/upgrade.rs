@@ -141,7 +141,9 @@ fn assert_writes_succeed_and_appear_in_the_feed(binary: &str) {
         writers.iter().map(|writer| writer.acknowledged() + 1).collect();
     let mut seen = Vec::new();
     let mut read_page = || {
-        let page = changes(&new_node, &format!("cursor={position}&keys_only=true&wait=1"));
+        // A larger page would be chunked, which `changes` cannot read.
+        let query = format!("cursor={position}&keys_only=true&wait=1&limit=200");
+        let page = changes(&new_node, &query);
         position = cursor(&page);
         seen.extend(keys(&page));
         seen.last().is_some_and(|key| key == "last")
