@@ -2,35 +2,48 @@
 //!
 //! A revision shows whether an existing key has changed. A missing key has none, and looks the same
 //! after it has been created and deleted again. A [`MissingKeyWatch`] learns about such writes from
-//! the change feed (`watched_keys.rs`). Without a feed, it asks the store for the keys' last writes,
-//! which the store remembers for a limited time.
+//! the change feed (`watched_keys.rs`).
+//!
+//! PostgreSQL also remembers each key's last write for a limited time, which is much faster to read
+//! than its feed. A watch starts with that, and moves to the feed if it lasts longer and there is one.
 //!
 //! A *transient* key is created and deleted within one commit, so it is never stored. If other nodes
 //! share the store, that commit writes a marker in its place, and a watch covers that marker too.
 
 mod watched_keys;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, Weak},
+    time::Instant,
+};
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{Consistency, Key, Projection, Revision, Timestamp};
+use tokio::sync::Mutex;
 
 pub(super) use self::watched_keys::WatchedKeys;
 use super::concurrent_reads::read_concurrently;
-use crate::{Permission, ServiceError, Session, change_feed::messages};
+use crate::{
+    Permission, ServiceError, Session, change_feed::messages, limits::WATCH_FEED_INTERVAL,
+};
 
 type KeyRevisions = Vec<(Key, Option<Revision>)>;
 
 /// One client's watch on keys that may be missing. It ends when it is dropped.
-pub struct MissingKeyWatch {
+pub struct MissingKeyWatch(Arc<Mutex<WatchState>>);
+
+struct WatchState {
     store: Arc<dyn Store>,
     watched: Arc<WatchedKeys>,
-    /// Each key, with the number of writes that the node had counted when its watch began.
+    /// The keys that rely on the feed, each with the number of writes that the node had counted when
+    /// that began.
     write_counts: Vec<(Key, u64)>,
-    /// The number of gaps that the change feed had then, if the watch relies on the feed.
+    /// The number of gaps that the change feed had then.
     feed_gaps: Option<u64>,
-    /// Set if the watch relies on the store's last writes.
+    /// The keys that rely on the store's last writes.
     last_writes: Option<EarlierWrites>,
+    /// Whether a key was written before it moved to the feed.
+    has_failed: bool,
 }
 
 /// The last writes of keys when their watch began.
@@ -61,12 +74,15 @@ impl Session<'_> {
             return Ok(revisions);
         }
 
-        let watch = watch.get_or_insert_with(|| MissingKeyWatch {
-            store: Arc::clone(&self.store),
-            watched: Arc::clone(&self.transactions.watches),
-            write_counts: Vec::new(),
-            feed_gaps: None,
-            last_writes: None,
+        let watch = watch.get_or_insert_with(|| {
+            MissingKeyWatch(Arc::new(Mutex::new(WatchState {
+                store: Arc::clone(&self.store),
+                watched: Arc::clone(&self.transactions.watches),
+                write_counts: Vec::new(),
+                feed_gaps: None,
+                last_writes: None,
+                has_failed: false,
+            })))
         });
         let markers = keys.iter().map(messages::transient_marker_for);
         let covered: Vec<Key> = keys.iter().cloned().chain(markers).collect();
@@ -90,6 +106,42 @@ impl Session<'_> {
 impl MissingKeyWatch {
     /// Returns whether a key was written before this call, or whether that can no longer be ruled out.
     pub(super) async fn has_seen_write(&self) -> Result<bool, StoreError> {
+        self.0.lock().await.has_seen_write().await
+    }
+
+    async fn add(&self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {
+        let mut state = self.0.lock().await;
+        let since = (Instant::now(), now);
+        let revisions = match state.store.read_last_writes(keys).await {
+            Ok(last_writes) => last_writes.revisions,
+            Err(StoreError::NotSupported(_)) => return state.add_to_feed(keys).await,
+            Err(error) => return Err(error),
+        };
+
+        let earlier = state.last_writes.get_or_insert_with(|| {
+            tokio::spawn(move_to_feed_later(Arc::downgrade(&self.0)));
+            EarlierWrites { keys: Vec::new(), revisions: Vec::new(), since }
+        });
+        earlier.keys.extend_from_slice(keys);
+        earlier.revisions.extend(revisions);
+        Ok(())
+    }
+}
+
+async fn move_to_feed_later(state: Weak<Mutex<WatchState>>) {
+    loop {
+        tokio::time::sleep(WATCH_FEED_INTERVAL).await;
+        let Some(state) = state.upgrade() else { return };
+
+        let result = Box::pin(async { state.lock().await.move_to_feed().await }).await;
+        if matches!(result, Ok(()) | Err(StoreError::NotSupported(_))) {
+            return;
+        }
+    }
+}
+
+impl WatchState {
+    async fn has_seen_write(&self) -> Result<bool, StoreError> {
         if let Some(gaps) = self.feed_gaps {
             match self.watched.read_feed(&*self.store).await {
                 Ok(current_gaps) if current_gaps == gaps => {}
@@ -103,42 +155,43 @@ impl MissingKeyWatch {
             return Ok(true);
         }
 
-        Ok(self.watched.has_counted_more(&self.write_counts))
+        Ok(self.has_failed || self.watched.has_counted_more(&self.write_counts))
     }
 
-    async fn add(&mut self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {
+    async fn add_to_feed(&mut self, keys: &[Key]) -> Result<(), StoreError> {
         // The changes from before the watch must have been counted before it takes its counts.
-        match self.watched.read_feed(&*self.store).await {
-            Ok(gaps) => {
-                self.feed_gaps.get_or_insert(gaps);
-                self.write_counts.extend(self.watched.add(keys));
-                self.watched.follow_feed(&self.store);
-            }
-            Err(StoreError::NotSupported(_)) => {
-                self.add_last_writes(keys, now).await?;
-                self.write_counts.extend(self.watched.add(keys));
-            }
-            Err(error) => return Err(error),
-        }
+        let gaps = self.watched.read_feed(&*self.store).await?;
+        self.feed_gaps.get_or_insert(gaps);
+        self.write_counts.extend(self.watched.add(keys));
+        self.watched.follow_feed(&self.store);
         Ok(())
     }
 
-    async fn add_last_writes(&mut self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {
-        let since = (Instant::now(), now);
-        let revisions = self.store.read_last_writes(keys).await?.revisions;
+    /// Makes the keys that rely on the last writes rely on the feed instead.
+    async fn move_to_feed(&mut self) -> Result<(), StoreError> {
+        let Some(keys) = self.last_writes.as_ref().map(|earlier| earlier.keys.clone()) else {
+            return Ok(());
+        };
+        let kept_counts = self.write_counts.len();
+        self.add_to_feed(&keys).await?;
 
-        let earlier = self.last_writes.get_or_insert(EarlierWrites {
-            keys: Vec::new(),
-            revisions: Vec::new(),
-            since,
-        });
-        earlier.keys.extend_from_slice(keys);
-        earlier.revisions.extend(revisions);
+        // The last writes cover the time before the feed took over.
+        if let Some(earlier) = &self.last_writes {
+            match earlier.are_still_last(&*self.store).await {
+                Ok(are_unchanged) => self.has_failed |= !are_unchanged,
+                Err(error) => {
+                    self.watched.remove(keys.iter());
+                    self.write_counts.truncate(kept_counts);
+                    return Err(error);
+                }
+            }
+        }
+        self.last_writes = None;
         Ok(())
     }
 }
 
-impl Drop for MissingKeyWatch {
+impl Drop for WatchState {
     fn drop(&mut self) {
         self.watched.remove(self.write_counts.iter().map(|(key, _)| key));
     }

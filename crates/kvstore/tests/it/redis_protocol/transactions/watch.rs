@@ -136,11 +136,46 @@ fn watch_that_has_outlived_the_rows_of_deleted_keys_fails_exec() {
     assert_eq!(writer.query("SET key 1"), "+OK");
     assert_eq!(writer.query("DEL key"), ":1");
 
-    // The store clock never falls below its saved time, so this moves it ten minutes ahead.
-    database.sql(
-        "INSERT INTO kv_meta VALUES ('store_time', (extract(epoch FROM now()) + 600) * 1000000) \
-         ON CONFLICT (name) DO UPDATE SET value = excluded.value",
-    );
-    eventually("the row is removed", || database.sql("SELECT count(*) FROM kv").trim() == "0");
+    remove_rows_of_deleted_keys(&database, 600);
     assert_eq!(watcher.query("MULTI; SET out 1; EXEC"), "+OK; +QUEUED; nil");
+}
+
+#[test]
+fn long_watch_on_postgres_moves_to_the_change_feed() {
+    let database = TestDatabase::create();
+    let server = database.start_node(&LISTEN);
+    let mut writer = RespClient::connect(&server);
+
+    let mut seconds_ahead = 0;
+    eventually("only the watches of written keys fail", || {
+        let watchers = ["early", "late", "untouched"].map(|key| {
+            let mut watcher = RespClient::connect(&server);
+            assert_eq!(watcher.query(&format!("WATCH {key}")), "+OK");
+            if key == "early" {
+                assert_eq!(writer.query("SET early 1"), "+OK");
+                assert_eq!(writer.query("DEL early"), ":1");
+            }
+            watcher
+        });
+        // Nothing shows when a watch has moved. If it takes longer, the test tries again.
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        assert_eq!(writer.query("SET late 1"), "+OK");
+        assert_eq!(writer.query("DEL late"), ":1");
+
+        seconds_ahead += 600;
+        remove_rows_of_deleted_keys(&database, seconds_ahead);
+        let [early, late, untouched] = watchers.map(|mut wire| wire.query("MULTI; PING; EXEC"));
+        assert_eq!([early, late], ["+OK; +QUEUED; nil"; 2]);
+        untouched == "+OK; +QUEUED; [+PONG]"
+    });
+}
+
+fn remove_rows_of_deleted_keys(database: &TestDatabase, seconds_ahead: u32) {
+    // The store clock never falls below its saved time, so this moves it ahead.
+    database.sql(&format!(
+        "INSERT INTO kv_meta \
+         VALUES ('store_time', (extract(epoch FROM now()) + {seconds_ahead}) * 1000000) \
+         ON CONFLICT (name) DO UPDATE SET value = excluded.value",
+    ));
+    eventually("the rows are removed", || database.sql("SELECT count(*) FROM kv").trim() == "0");
 }
