@@ -141,6 +141,7 @@ fn watch_that_has_outlived_the_rows_of_deleted_keys_fails_exec() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "no condition shows that a watch has moved")]
 fn long_watch_on_postgres_moves_to_the_change_feed() {
     let database = TestDatabase::create();
     let server = database.start_node(&LISTEN);
@@ -157,7 +158,7 @@ fn long_watch_on_postgres_moves_to_the_change_feed() {
             }
             watcher
         });
-        // Nothing shows when a watch has moved. If it takes longer, the test tries again.
+        // If the watches take longer to move, the test tries again.
         std::thread::sleep(std::time::Duration::from_millis(500));
         assert_eq!(writer.query("SET late 1"), "+OK");
         assert_eq!(writer.query("DEL late"), ":1");
