@@ -65,7 +65,7 @@ async fn search(distance: Distance) {
         let (history, finished_steps) = interleave(&initial, &round, distance).await;
         interleaved_rounds += u64::from(finished_steps > round.early_steps);
 
-        if !has_serial_order(&initial, &round, &history, finished_steps).await {
+        if !has_serial_order(&initial, &round, &history, finished_steps, distance).await {
             failures.push(format!("round {number}: {round:?}\n{history:?}"));
         }
     }
@@ -147,6 +147,7 @@ async fn has_serial_order(
     round: &Round,
     history: &History,
     finished_steps: usize,
+    distance: Distance,
 ) -> bool {
     for position in (round.early_steps..=finished_steps).rev() {
         let mut order: Vec<Option<&Step>> = round.steps.iter().map(Some).collect();
@@ -154,7 +155,7 @@ async fn has_serial_order(
 
         let deadline = order.iter().position(|step| matches!(step, Some(Step::PassDeadline)));
         for index in deadline.unwrap()..order.len() {
-            if replay(initial, round, &order).await == *history {
+            if replay(initial, round, &order, distance).await == *history {
                 return true;
             }
             if index + 1 < order.len() {
@@ -167,11 +168,22 @@ async fn has_serial_order(
 
 /// Runs a round on one node, with its transaction in the place of the `None`. This decides the
 /// outcome of `WATCH` from the store's changes, so it does not share a fault of the server.
-async fn replay(initial: &Data, round: &Round, order: &[Option<&Step>]) -> History {
+async fn replay(
+    initial: &Data,
+    round: &Round,
+    order: &[Option<&Step>],
+    distance: Distance,
+) -> History {
     let data = shared(initial);
-    let mut client = Client::new(&data, Distance::Local, Arc::default());
-    let is_watched_key_written =
-        || data.lock().changes.iter().any(|event| Some(event.key().as_str()) == round.watched);
+
+    // Only a remote store receives a marker for a key that one commit creates and deletes.
+    let distance = if round.watched.is_some() { distance } else { Distance::Local };
+    let mut client = Client::new(&data, distance, Arc::default());
+    let is_watched_key_written = || {
+        let Some(key) = round.watched else { return false };
+        let marker = format!("pubsub:{:.32}\u{fdd0}", blake3::hash(key.as_bytes()).to_hex());
+        data.lock().changes.iter().any(|event| [key, &marker].contains(&event.key().as_str()))
+    };
 
     let mut reply = Reply::NullArray;
     let mut step_replies = Vec::new();
