@@ -372,6 +372,18 @@ impl Fixture for ClusterFixture {
         self.node(0).await.map(Some)
     }
 
+    /// A database whose directory is gone fails to flush, and each failure stops the flush thread of
+    /// the whole process for a second. The nodes must therefore stop before their directory goes.
+    async fn close(&self) -> Result<(), CaseError> {
+        let mut clusters = std::mem::take(&mut *self.others.lock().await);
+        clusters.extend(self.cluster.lock().await.take());
+        for node in clusters.into_iter().flat_map(|cluster| cluster.nodes) {
+            // The case is over, and it may have stopped some of the nodes.
+            let _ = node.shutdown().await;
+        }
+        Ok(())
+    }
+
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let copy =
             self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
