@@ -1,4 +1,4 @@
-# The commands of this repository. After `make deps` plain cargo commands work too.
+# The commands of this repository. Plain Cargo commands work too, and `make deps` makes them faster.
 
 SHELL := /bin/bash
 export PATH := $(HOME)/.cargo/bin:$(PATH)
@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-image test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-image test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 # A line that starts with "##" begins a section of the help, and "##" after a target describes it.
 FORMAT_HELP := sed -nE 's/^\#\# (.*)/\n\1:/p; s/^([a-z-]+):.*\#\# /  \1\t/p' | expand -t 20
@@ -194,29 +194,8 @@ soak: shipped ## Run an application on a cluster for an hour while nodes fail, a
 ## Benchmarks
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-BENCH = $(BIN)/kvstore-bench --server $(SHIPPED)
-bench: shipped ## Measure every figure of docs/benchmarks.md twice
-	$(BENCH) $(ARGS)
-
-bench-redis: shipped ## Compare the traffic of Redis applications with Valkey and Kvrocks
-	$(BENCH) --only traffic $(ARGS)
-
-bench-postgres: shipped ## Measure PostgreSQL nodes, their cache and their change feed
-	$(BENCH) --only postgres,feed $(ARGS)
-
-bench-queues: shipped ## Compare job queues with Valkey and Kvrocks
-	$(BENCH) --only queues $(ARGS)
-
-bench-million: shipped ## Compare a million keys, and collections of that size, with Valkey and Kvrocks
-	$(BENCH) --only million,http $(ARGS)
-
-bench-large: shipped ## Compare ten million keys, and data larger than memory, with Kvrocks
-	$(BENCH) --only long,large $(ARGS)
-
-bench-load bench-capped: bench-large
-
-bench-archive: shipped ## Measure restores, and throughput with archiving enabled
-	$(BENCH) --only archive $(ARGS)
+bench: shipped ## Measure every figure of docs/benchmarks.md twice, or the parts in ARGS="--only http,queues"
+	$(BIN)/kvstore-bench --server $(SHIPPED) $(ARGS)
 
 ## Releases
 

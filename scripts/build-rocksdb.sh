@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Compiles RocksDB and Luau once for this machine, apart from Cargo's profiles and target folders. .cargo/config.toml tells every build
-# where they are. The sources are those of the crates librocksdb-sys and luau0-src, at the versions that Cargo.lock names.
+# Compiles RocksDB and Luau once for this machine, apart from Cargo's profiles and target folders. .cargo/config.toml includes the
+# settings that link them. The sources are those of the crates librocksdb-sys and luau0-src, at the versions that Cargo.lock names.
 #
 # Usage: scripts/build-rocksdb.sh [GLIBC]
 #   GLIBC  the version of glibc to compile for, with zig, in place of that of this machine; then the library's folder is printed
@@ -21,7 +21,7 @@ version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version =
 luau_version=$(grep -A1 '^name = "luau0-src"$' Cargo.lock | sed -n 's/^version = ".*+\(.*\)"$/\1/p')
 # What the library is made of. Another set of features or flags is another name, so that no build links a library of before.
 name=rocksdb-$version-lz4-zstd-O2-crc-nodtors-$luau_version
-named=$(sed -n 's|^ROCKSDB_LIB_DIR = .*value = "\.cargo/made-by-make-deps/\([^"]*\)".*|\1|p' .cargo/config.toml)
+named=$(sed -n 's|.*path = "made-by-make-deps/\([^/]*\)/config.toml".*|\1|p' .cargo/config.toml)
 if [ "$named" != "$name" ]; then
     say "Cargo.lock and scripts/build-rocksdb.sh require $name, but .cargo/config.toml has $named; update .cargo/config.toml"
     exit 1
@@ -40,7 +40,7 @@ built=$cache/$arch/$name
 # Two checkouts may want it at once: the second one waits, and finds it done.
 exec 9>"$cache/$arch/lock"
 flock 9
-[ -e "$built/librocksdb.a" ] && exit 0
+[ -e "$built/config.toml" ] && exit 0
 
 host=$(rustc -vV | sed -n 's/^host: //p')
 manifests=$(cargo metadata --format-version 1 --locked --filter-platform "$host" | grep -o '"manifest_path":"[^"]*"' | cut -d '"' -f 4)
@@ -116,6 +116,20 @@ Version: $(pkg-config --modversion libzstd)
 Libs: -L$built -lzstd
 END
 
+cat >"$work/config.toml" <<END
+[env]
+ROCKSDB_LIB_DIR = { value = "$built" }
+ROCKSDB_STATIC = "1"
+PKG_CONFIG_PATH = { value = "$built" }
+LIBRARY_PATH = { value = "$built" }
+ZSTD_SYS_USE_PKG_CONFIG = "1"
+
+# This replaces the build script of mlua-sys, which would compile Luau again for each profile.
+[target.$host.lua]
+rustc-link-lib = ["static:-bundle=luau", "stdc++"]
+END
+
 chmod 755 "$work"
+rm -rf "$built"
 mv "$work" "$built"
 say "RocksDB and Luau are compiled, in $((SECONDS - started)) s: $built"
