@@ -59,19 +59,6 @@ impl RequestHash {
         }
         Self(*hasher.finalize().as_bytes())
     }
-
-    /// Hashes the items without their media types, as older versions of kvstore did before media
-    /// types were stored. This lets a retry match an idempotency record written by such a version
-    /// until the record expires.
-    pub(crate) fn without_media_types(items: &[Item]) -> Self {
-        let mut items = items.to_vec();
-        for item in &mut items {
-            if let Mutation::Put { value, .. } | Mutation::Update { value } = &mut item.mutation {
-                *value = value.bytes.clone().into();
-            }
-        }
-        Self::of(&items)
-    }
 }
 
 fn put_condition(buffer: &mut Vec<u8>, condition: Option<Condition>) {

@@ -197,10 +197,7 @@ impl<'a> Effects<'a> {
 
 /// Returns the outcome of a batch whose idempotency key already has a live record.
 fn outcome_of_retry(batch: &WriteBatch, hash: &RequestHash, record: &IdempotencyRecord) -> Outcome {
-    // A record from an older version of kvstore has a hash that omits the media types.
-    let is_same_request =
-        record.hash == *hash || record.hash == RequestHash::without_media_types(batch.items());
-    if is_same_request {
+    if record.hash == *hash {
         Outcome::Applied(record.replay(batch))
     } else {
         Outcome::IdempotencyMismatch

@@ -237,41 +237,30 @@ fn idempotency_record_overrides_conditions_until_it_expires() {
     );
 }
 
-/// A record written before an upgrade may have been hashed without media types. Reporting a
-/// mismatch would advise the client to use a new idempotency key, which would apply the write
-/// twice.
 #[test]
-fn retry_matches_record_hashed_without_media_type() {
-    let batch = |text: &'static str, media_type: Option<&str>| {
-        let value = Value::from_stored(
-            text.into(),
-            media_type.map(|text| crate::MediaType::new(text).unwrap()),
-        );
+fn retry_is_replayed_only_with_the_same_media_type() {
+    let batch = |media_type: Option<&str>| {
+        let media_type = media_type.map(|text| crate::MediaType::new(text).unwrap());
+        let value = Value::from_stored("42".into(), media_type);
         WriteBatch::one(
             Item { mutation: Mutation::Put { value, ttl: None }, ..put("a", None, None) },
             IdempotencyKey::new("once").ok(),
         )
     };
-    let record =
-        |batch: &WriteBatch| evaluate(batch, &[None], None, REVISION, STAMP).record.unwrap();
-    let (untyped, typed) = (record(&batch("x", None)), record(&batch("x", Some("text/plain"))));
-    let is_replayed = |record: &IdempotencyRecord, batch: &WriteBatch| {
-        matches!(
-            evaluate(batch, &[None], Some(record), Revision(60), STAMP.next()).outcome,
-            Outcome::Applied(Applied { replayed: true, .. })
-        )
-    };
-    assert!(is_replayed(&untyped, &batch("x", Some("text/plain"))));
-    assert!(
-        !is_replayed(&untyped, &batch("y", Some("text/plain"))),
-        "a different value is a different request"
-    );
-    assert!(is_replayed(&typed, &batch("x", Some("text/plain"))));
-    assert!(
-        !is_replayed(&typed, &batch("x", Some("image/png")))
-            && !is_replayed(&typed, &batch("x", None)),
-        "a different media type is a different request"
-    );
+
+    let media_types = [None, Some("application/json"), Some("text/plain")];
+    for first in media_types {
+        let record = evaluate(&batch(first), &[None], None, REVISION, STAMP).record;
+        for second in media_types {
+            let retry = evaluate(&batch(second), &[None], record.as_ref(), Revision(60), STAMP);
+            let is_expected = if first == second {
+                matches!(retry.outcome, Outcome::Applied(Applied { replayed: true, .. }))
+            } else {
+                matches!(retry.outcome, Outcome::IdempotencyMismatch)
+            };
+            assert!(is_expected, "{first:?} and then {second:?}: {:?}", retry.outcome);
+        }
+    }
 }
 
 /// Without the record, retrying a delete that found nothing would delete a value that another

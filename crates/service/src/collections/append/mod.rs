@@ -92,16 +92,15 @@ impl AppendStep {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<AppendOutcome, ViewError> {
-        let attempt = match &self.idempotency {
-            Some((name, request_hash)) => identify_attempt(view, key, name, request_hash)?,
-            None => Attempt::First { record_keys: Vec::new() },
-        };
-        let record_keys = match attempt {
-            Attempt::First { record_keys } => record_keys,
-            Attempt::Retry { length } => {
-                return Ok(AppendOutcome::Appended { length, replayed: true });
+        let mut new_record = None;
+        if let Some((name, request_hash)) = &self.idempotency {
+            match identify_attempt(view, key, name, request_hash)? {
+                Attempt::First { record_key } => new_record = Some((record_key, request_hash)),
+                Attempt::Retry { length } => {
+                    return Ok(AppendOutcome::Appended { length, replayed: true });
+                }
             }
-        };
+        }
 
         // Without `replace`, a collection that was built in several appends must not overwrite a
         // value.
@@ -122,10 +121,8 @@ impl AppendStep {
             Err(error) => return Err(error),
         };
 
-        if let Some((_, request_hash)) = &self.idempotency {
-            for record_key in &record_keys {
-                write_record(view, record_key, request_hash, length)?;
-            }
+        if let Some((record_key, request_hash)) = new_record {
+            write_record(view, &record_key, request_hash, length)?;
         }
         Ok(AppendOutcome::Appended { length, replayed: false })
     }
