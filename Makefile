@@ -126,17 +126,10 @@ test-cluster: deps-system ## Test a cluster with client libraries, a slow networ
 
 # FROM names the commit to upgrade from. The default is the previous release, 0.2.0.
 FROM ?= ec6836ca
-# Some tests need a binary from before a certain feature.
-WITHOUT_COLLECTIONS := 3701b02
-WITHOUT_RESERVE := 96166b99
-WITHOUT_FIELD_TTLS := 54dd8e0f
 EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
 	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
-	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) "$(EARLIER)") && \
-	KVSTORE_TEST_BINARY_WITHOUT_RESERVE=$$(scripts/build-commit.sh $(WITHOUT_RESERVE) "$(EARLIER)") && \
-	KVSTORE_TEST_BINARY_WITHOUT_FIELD_TTLS=$$(scripts/build-commit.sh $(WITHOUT_FIELD_TTLS) "$(EARLIER)") && \
-	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_{COLLECTIONS,RESERVE,FIELD_TTLS} && \
+	export KVSTORE_TEST_EARLIER_BINARY && \
 	$(RUN_TESTS) --nocapture --jobs 1
 
 test-production: deps-system ## Follow the production guide on four Debian containers, and check the result

@@ -33,7 +33,6 @@
 //! | | `LeaderTransfer` | Hands over the leadership | None |
 //! | `log_retention` | `LogRetention` | Purges the Raft log | None |
 //! | `membership` | `Reconfiguration` | Commits membership changes | The lock on voter changes |
-//! | | `UpgradeGate` | Enables features after an upgrade | None |
 //! | | `MembershipChanges` | Handles an operator's request | None |
 //! | | `Formation` | Forms the initial cluster | None |
 //! | | `RollbackChecks` | Detects a disk that was rolled back | None |
@@ -48,7 +47,6 @@
 mod bootstrap;
 mod clock;
 mod elections;
-mod features;
 mod health;
 mod log_retention;
 mod membership;

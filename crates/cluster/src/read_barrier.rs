@@ -135,9 +135,8 @@ impl<E: Replica> ReadBarrier<E> {
         let call = self.peers.call(id, url, ConnectionPurpose::Control, READ_INDEX, Bytes::new());
         let reply = call.await.ok()?;
 
-        // A node that is not the leader sends an empty reply, or 0 if it uses version 2 of the
-        // message format.
-        (&mut &reply[..]).take_varint().ok().filter(|committed| *committed > 0)
+        // A node that is not the leader sends an empty reply.
+        (&mut &reply[..]).take_varint().ok()
     }
 
     /// Returns the number of committed entries that a read must wait for, or `None` if this node is

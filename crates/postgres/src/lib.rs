@@ -13,12 +13,11 @@ mod redis_cache;
 
 pub use database::{
     CitusWorker, DatabaseFacts, DatabaseParts, DistributeOutcome, HIDDEN_ROWS_ADVICE,
-    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, REQUIRED_SCHEMA, Routing,
-    WorkerFacts, WorkerRoute,
+    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, Routing, WorkerFacts, WorkerRoute,
 };
 pub use open::{
-    distribute_postgres, enable_postgres_field_ttls, examine_postgres, examine_postgres_routing,
-    examine_redis, migrate_postgres, open_cached, open_postgres, open_postgres_with_clock,
-    switch_postgres_feed, switch_postgres_routing,
+    distribute_postgres, examine_postgres, examine_postgres_routing, examine_redis,
+    migrate_postgres, open_cached, open_postgres, open_postgres_with_clock, switch_postgres_feed,
+    switch_postgres_routing,
 };
 pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

@@ -11,8 +11,8 @@ use kvstore_storage::{BackingStore, Clock, OpenError, Store};
 
 use crate::{
     database::{
-        self, DatabaseFacts, DistributeOutcome, PostgresConfig, PostgresStore, SchemaGoal,
-        TimeSource, WorkerRoute,
+        self, DatabaseFacts, DistributeOutcome, PostgresConfig, PostgresStore, TimeSource,
+        WorkerRoute,
     },
     redis_cache::{self, CacheConfig, CachedStore, RedisFacts},
 };
@@ -58,18 +58,7 @@ pub fn open_cached(
 /// # Errors
 /// Returns [`OpenError::Database`] if the database is unreachable or rejects the migration.
 pub fn migrate_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<usize, OpenError>> {
-    Box::pin(database::migrate(config, SchemaGoal::Required))
-}
-
-/// Like [`migrate_postgres`], but also enables field TTLs in an existing store. Nodes of earlier
-/// versions cannot start afterwards.
-///
-/// # Errors
-/// Fails in the same cases as [`migrate_postgres`].
-pub fn enable_postgres_field_ttls(
-    config: PostgresConfig,
-) -> BoxFuture<'static, Result<usize, OpenError>> {
-    Box::pin(database::migrate(config, SchemaGoal::WithFieldTtls))
+    Box::pin(database::migrate(config))
 }
 
 /// Migrates the schema and shards the entries table by key across the workers of a Citus cluster.

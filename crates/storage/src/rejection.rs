@@ -211,12 +211,6 @@ reasons! {
     /// Finish upgrading the cluster.
     LeaderOutdated      "leader_outdated"      Unavailable "the cluster leader must be upgraded \
         before it can handle this request"
-    /// Lists, sets, sorted sets, streams and tokens with the `reserve` permission cannot be created
-    /// until every member is known to run a version that supports them.
-    ///
-    /// Finish upgrading the cluster, and start or remove the members that are down.
-    UpgradeIncomplete   "upgrade_incomplete"   Unavailable "this data type or permission is \
-        unavailable until every cluster member has been upgraded"
     /// The leader runs another version and sent no reason code that this node recognizes. The
     /// status is 504 if the outcome is unknown.
     ///

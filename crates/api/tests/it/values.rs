@@ -215,6 +215,30 @@ async fn keys_may_contain_slashes_dots_and_special_characters() {
 }
 
 #[tokio::test]
+async fn idempotency_key_rejects_the_same_bytes_with_another_type() {
+    let server = ApiTestServer::start().await;
+    let writes: [(&str, &[u8]); 3] = [
+        ("application/json", br#"{"value":"42"}"#),
+        ("application/json", br#"{"value":42}"#),
+        ("image/png", b"42"),
+    ];
+
+    for (index, first) in writes.iter().enumerate() {
+        let key = format!("k-{index}");
+        let put = async |(media_type, body): &(&str, &[u8])| {
+            let headers = [("Idempotency-Key", key.as_str()), ("Content-Type", media_type)];
+            server.call("PUT", A, &headers, body).await
+        };
+        let stored = put(first).await.json();
+
+        for other in writes.iter().filter(|other| *other != first) {
+            put(other).await.problem(422, "idempotency-mismatch");
+        }
+        assert_eq!(put(first).await.json(), stored);
+    }
+}
+
+#[tokio::test]
 async fn idempotency_key_replays_the_original_response() {
     let server = ApiTestServer::start().await;
     let headers = [("Idempotency-Key", "k-1")];

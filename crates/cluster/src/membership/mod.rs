@@ -1,10 +1,9 @@
-//! Cluster membership: forming a cluster, changing its members, enabling features once all members
-//! are upgraded, and detecting a node whose log has diverged.
+//! Cluster membership: forming a cluster, changing its members, and detecting a node whose log has
+//! diverged.
 
 pub(crate) mod changes;
 mod divergence;
 mod formation;
-pub(crate) mod upgrade_gate;
 
 use std::sync::Arc;
 
@@ -14,12 +13,10 @@ use self::{
     changes::{MembershipChanges, reconfiguration::Reconfiguration},
     divergence::{RollbackChecks, fork::ForkCheck},
     formation::Formation,
-    upgrade_gate::UpgradeGate,
 };
 use crate::{
     elections::transfer::LeaderTransfer,
     health::HealthComponents,
-    read_barrier::ReadBarrier,
     resources::Resources,
     role::{leadership::Leadership, lifecycle::Lifecycle},
 };
@@ -27,7 +24,6 @@ use crate::{
 /// The components that decide which nodes belong to the cluster.
 pub(crate) struct MembershipComponents<E: Replica> {
     pub(crate) reconfiguration: Arc<Reconfiguration<E>>,
-    pub(crate) upgrade_gate: Arc<UpgradeGate<E>>,
     pub(crate) changes: MembershipChanges<E>,
     pub(crate) formation: Formation<E>,
     pub(crate) rollback_checks: RollbackChecks<E>,
@@ -40,19 +36,11 @@ impl<E: Replica> MembershipComponents<E> {
         lifecycle: &Arc<Lifecycle>,
         leadership: &Arc<Leadership<E>>,
         health: &HealthComponents<E>,
-        read_barrier: &Arc<ReadBarrier<E>>,
         transfer: &Arc<LeaderTransfer<E>>,
         configured_urls: Vec<String>,
     ) -> Self {
         let reconfiguration =
             Arc::new(Reconfiguration::new(resources, lifecycle, leadership, &health.poller));
-        let upgrade_gate = Arc::new(UpgradeGate::new(
-            resources,
-            leadership,
-            &health.poll_replies,
-            &health.poller,
-            read_barrier,
-        ));
 
         Self {
             changes: MembershipChanges::new(
@@ -72,7 +60,6 @@ impl<E: Replica> MembershipComponents<E> {
             rollback_checks: RollbackChecks::new(resources, lifecycle),
             fork_check: ForkCheck::new(resources, lifecycle, leadership),
             reconfiguration,
-            upgrade_gate,
         }
     }
 }

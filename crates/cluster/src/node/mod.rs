@@ -86,18 +86,10 @@ impl<E: Replica> LocalMember<E> {
             &lifecycle,
             &leadership,
             &health,
-            &read_barrier,
             &transfer,
             configured_urls,
         );
-        let writes = WriteComponents::new(
-            &resources,
-            &reads,
-            &lifecycle,
-            &leadership,
-            &health,
-            &membership.upgrade_gate,
-        );
+        let writes = WriteComponents::new(&resources, &reads, &lifecycle, &leadership, &health);
 
         Ok(Self {
             reads,

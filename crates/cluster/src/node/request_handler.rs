@@ -33,8 +33,8 @@ use crate::{
         batch_codec::{decode_batch, decode_restore, encode_write_reply},
         messages::{
             self, APPEND, CHANGE_MEMBERS, FORWARD, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
-            REQUEST_LEADERSHIP_TRANSFER, RESTORE, REVOKE, SNAPSHOT_CHUNK, SNAPSHOT_END,
-            SNAPSHOT_OFFER, TIMED_WRITE, TRACKED, TRANSFER_LEADER, TrackedRequest, VOTE, WRITE,
+            RESTORE, REVOKE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER, TRACKED,
+            TRANSFER_LEADER, TrackedRequest, VOTE, WRITE,
         },
         peer_connection::PeerRequestHandler,
     },
@@ -59,7 +59,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
         };
 
         match kind {
-            WRITE | TIMED_WRITE => {
+            WRITE => {
                 let (batch, class) = decode_batch(&body).map_err(malformed_request)?;
                 let answer = self.writes.leader_writes.write_forwarded(batch, class, id).await;
                 Ok(encode_write_reply(&answer, self.resources.engine.applied().number))
@@ -79,7 +79,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
                 Ok(encode_entry_count(self.writes.leader_writes.revoke(last).await))
             }
             READ_INDEX => Ok(encode_entry_count(self.read_barrier.read_index().await)),
-            CHANGE_MEMBERS | REQUEST_LEADERSHIP_TRANSFER => {
+            CHANGE_MEMBERS => {
                 let change = decode_change(&body).map_err(malformed_request)?;
                 self.membership.changes.change_members_as_leader(&change).await?;
                 Ok(Bytes::new())

@@ -2,27 +2,20 @@
 //! cluster secret.
 //!
 //! ```text
-//! initiator   `kvstore link 1`, its ID, 24 random bytes, `version`, its message version
+//! initiator   `kvstore link 1`, its ID, 24 random bytes, `version`, its protocol version
 //! responder   the same five fields, then a keyed hash of the transcript
 //! initiator   a keyed hash of the same transcript with a different label
 //! ```
-//!
-//! Message versions 2 and 3 send random bytes in place of the last two fields.
 
 use std::io;
 
 use subtle::ConstantTimeEq as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{
-    messages::VERSION,
-    peer_connection::{BoxStream, PeerIdentity},
-};
+use super::{messages::VERSION, peer_connection::BoxStream};
 
 const GREETING: &[u8; 14] = b"kvstore link 1";
 const VERSION_LABEL: &[u8; 7] = b"version";
-/// Nodes up to this message version do not send their version in the handshake.
-const UNSTATED_VERSION: u8 = 3;
 /// The labels of the two proofs. They differ so that one side's proof is not valid for the other.
 const RESPONDER_LABEL: &str = "answers";
 const INITIATOR_LABEL: &str = "calls";
@@ -63,33 +56,35 @@ fn hello(id: u64) -> io::Result<Vec<u8>> {
     Ok([&GREETING[..], &id.to_le_bytes(), &nonce, VERSION_LABEL, &[VERSION]].concat())
 }
 
-fn parse_hello(hello: &[u8]) -> io::Result<PeerIdentity> {
-    let version = match hello {
-        [rest @ .., version] if rest.ends_with(VERSION_LABEL) => *version,
-        _ => UNSTATED_VERSION,
-    };
-
+/// Returns the ID of the node that has sent `hello`. Fails if its protocol is too old.
+fn parse_hello(hello: &[u8]) -> io::Result<u64> {
     let Some(id) = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>()) else {
-        return Err(handshake_error(
-            "the peer is not a cluster node, or runs an incompatible version",
-        ));
+        return Err(handshake_error("the peer is not a cluster node"));
     };
-    Ok(PeerIdentity { id: u64::from_le_bytes(*id), version })
+    let id = u64::from_le_bytes(*id);
+
+    match hello {
+        [rest @ .., version] if rest.ends_with(VERSION_LABEL) && *version >= VERSION => Ok(id),
+        _ => Err(handshake_error(&format!(
+            "node {id:016x} runs a build from before version 0.1.0; stop all nodes, and then start \
+             them with the new version"
+        ))),
+    }
 }
 
-/// Performs the handshake as the initiator.
+/// Performs the handshake as the initiator, and returns the ID of the peer.
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     own_id: u64,
     secrets: &HandshakeSecrets,
-) -> io::Result<PeerIdentity> {
+) -> io::Result<u64> {
     let ours = hello(own_id)?;
     stream.write_all(&ours).await?;
     stream.flush().await?;
 
     let mut theirs = vec![0; ours.len()];
     stream.read_exact(&mut theirs).await?;
-    let peer = parse_hello(&theirs)?;
+    let peer_id = parse_hello(&theirs)?;
 
     let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
@@ -105,21 +100,21 @@ pub(crate) async fn initiate(
     stream.write_all(&own_proof).await?;
     stream.flush().await?;
 
-    if secret.is_some() { Ok(peer) } else { Err(secret_mismatch(peer.id)) }
+    if secret.is_some() { Ok(peer_id) } else { Err(secret_mismatch(peer_id)) }
 }
 
-/// Performs the handshake as the responder.
+/// Performs the handshake as the responder, and returns the ID of the peer.
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     own_id: u64,
     secrets: &HandshakeSecrets,
-) -> io::Result<PeerIdentity> {
+) -> io::Result<u64> {
     let secret = &secrets.primary;
     let ours = hello(own_id)?;
 
     let mut theirs = vec![0; ours.len()];
     stream.read_exact(&mut theirs).await?;
-    let peer = parse_hello(&theirs)?;
+    let peer_id = parse_hello(&theirs)?;
 
     let transcript = [&theirs[..], &ours].concat();
     stream.write_all(&ours).await?;
@@ -129,7 +124,7 @@ pub(crate) async fn respond(
     let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
     if !bool::from(proof.ct_eq(&prove(secret, INITIATOR_LABEL, &transcript))) {
-        return Err(secret_mismatch(peer.id));
+        return Err(secret_mismatch(peer_id));
     }
-    Ok(peer)
+    Ok(peer_id)
 }

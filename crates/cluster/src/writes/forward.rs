@@ -31,7 +31,7 @@ use crate::{
     resources::Resources,
     transport::{
         batch_codec::{WireOutcome, WriteReply, decode_write_reply},
-        messages::{RECEIPTS_VERSION, RESTORE, REVOKE, TRACKED, encode_tracked, put_forward_id},
+        messages::{RESTORE, REVOKE, TRACKED, encode_tracked, put_forward_id},
         peer_connection::{CallError, PeerConnection},
         peers::{ConnectionPurpose, Peers},
         value_codec::BodyReader,
@@ -72,11 +72,9 @@ impl Submission<'_> {
         self.is_idempotent && matches!(error, StoreError::Unknown(_))
     }
 
-    /// Returns whether `leader` can log a receipt for the request.
-    pub(super) fn supports_receipt(&self, leader: &PeerConnection) -> bool {
-        self.kind != RESTORE
-            && leader.peer.version >= RECEIPTS_VERSION
-            && !deliberate_bug::is_enabled("retries-blindly")
+    /// Returns whether the leader can log a receipt for the request.
+    pub(super) fn supports_receipt(&self) -> bool {
+        self.kind != RESTORE && !deliberate_bug::is_enabled("retries-blindly")
     }
 }
 
@@ -152,7 +150,7 @@ impl<E: Replica> Forwarder<E> {
         };
 
         let body = (request.encode)();
-        if !request.supports_receipt(&connection) {
+        if !request.supports_receipt() {
             return self.call_leader(&connection, leader.url, request.kind, body).await;
         }
 

@@ -39,7 +39,6 @@ use self::{
 };
 use crate::{
     health::HealthComponents,
-    membership::upgrade_gate::UpgradeGate,
     resources::Resources,
     role::{leadership::Leadership, lifecycle::Lifecycle},
 };
@@ -60,7 +59,6 @@ impl<E: Replica> WriteComponents<E> {
         lifecycle: &Arc<Lifecycle>,
         leadership: &Arc<Leadership<E>>,
         health: &HealthComponents<E>,
-        upgrade_gate: &Arc<UpgradeGate<E>>,
     ) -> Self {
         let leader_writes = Arc::new(LeaderWrites::new(
             resources,
@@ -80,13 +78,7 @@ impl<E: Replica> WriteComponents<E> {
         ));
 
         Self {
-            writer_task: WriterTask::new(
-                resources,
-                lifecycle,
-                leadership,
-                &health.poller,
-                upgrade_gate,
-            ),
+            writer_task: WriterTask::new(resources, lifecycle, leadership, &health.poller),
             service_sender: ServiceSender::new(resources, leadership, &submitter),
             service_recipient: ServiceRecipient::new(resources, leadership),
             leader_writes,

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use crate::{
     clock::ClusterClock,
     health::poller::Poller,
-    membership::upgrade_gate::UpgradeGate,
     raft::{
         quorum_log::QuorumLog,
         state_machine::{Raft, StateMachine},
@@ -25,6 +24,10 @@ use crate::{
     },
 };
 
+/// A node of version 0.1.0 or 0.2.0 refuses collections and field TTLs until it has applied this
+/// metadata, so a rolling upgrade needs it in the log.
+const FEATURE_METADATA: &[(&str, &[u8])] = &[("collections", &[1]), ("field-ttls", &[1])];
+
 /// The background task that starts and stops the writer.
 pub(crate) struct WriterTask<E: Replica> {
     engine: Arc<E>,
@@ -35,7 +38,6 @@ pub(crate) struct WriterTask<E: Replica> {
     lifecycle: Arc<Lifecycle>,
     leadership: Arc<Leadership<E>>,
     poller: Arc<Poller<E>>,
-    upgrade_gate: Arc<UpgradeGate<E>>,
 }
 
 impl<E: Replica> WriterTask<E> {
@@ -44,7 +46,6 @@ impl<E: Replica> WriterTask<E> {
         lifecycle: &Arc<Lifecycle>,
         leadership: &Arc<Leadership<E>>,
         poller: &Arc<Poller<E>>,
-        upgrade_gate: &Arc<UpgradeGate<E>>,
     ) -> Self {
         Self {
             engine: Arc::clone(&resources.engine),
@@ -55,7 +56,6 @@ impl<E: Replica> WriterTask<E> {
             lifecycle: Arc::clone(lifecycle),
             leadership: Arc::clone(leadership),
             poller: Arc::clone(poller),
-            upgrade_gate: Arc::clone(upgrade_gate),
         }
     }
 
@@ -153,12 +153,15 @@ impl<E: Replica> WriterTask<E> {
         Some(Arc::new(writer))
     }
 
-    /// Makes `writer` available to requests, and enables features such as field TTLs once all
-    /// members support them. This never completes.
+    /// Makes `writer` available to requests. This never completes.
     async fn serve_with(&self, writer: &Arc<EngineWriter<E>>) {
-        self.upgrade_gate.enable_features_before_serving(writer).await;
+        let is_stored = |name| matches!(self.engine.meta(name), Ok(Some(_)));
+        if !FEATURE_METADATA.iter().all(|(name, _)| is_stored(name)) {
+            // If this commit fails, the next leader repeats it.
+            self.leadership.commit_current_time(writer, FEATURE_METADATA).await;
+        }
+
         self.leadership.set_writer(Some(Arc::clone(writer)));
-        self.upgrade_gate.enable_features_after_upgrade(writer).await;
         std::future::pending::<()>().await;
     }
 }

@@ -88,8 +88,6 @@ async fn expect_values_from_one_snapshot(harness: &ClusterHarness) {
         Some("db-000002"),
         "exactly one snapshot should have been installed"
     );
-    assert!(harness.node(1).supports_collections(), "the snapshot should enable collections");
-    assert!(harness.node(1).supports_field_ttls(), "the snapshot should enable field TTLs");
 }
 
 /// If the log after the snapshot were purged during the transfer, another snapshot would be needed.

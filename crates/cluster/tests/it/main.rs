@@ -13,5 +13,5 @@ mod frames;
 mod log;
 mod members;
 mod reverted;
-mod upgrade_gate;
 mod valve;
+mod versions;

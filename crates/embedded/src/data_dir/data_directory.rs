@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 
 use super::{
     current::{self, CurrentFile},
-    format::DirectoryOwner,
+    format::{DirectoryOwner, raise_format},
     gitignore,
     identity::{
         bootstrap_identity, check_identity, foreign_files, missing_identity_error, new_identity,
@@ -170,11 +170,13 @@ impl DataDirectory {
     }
 
     /// Records that the current database has been opened, after which a missing database is an
-    /// error at startup. Also deletes leftover databases and checkpoints.
+    /// error at startup. Also raises the format number, and deletes leftover databases and
+    /// checkpoints.
     pub(crate) fn mark_opened(&self) -> io::Result<()> {
         if self.is_new {
             self.current.lock().write(&self.root)?;
         }
+        raise_format(&self.root, self.owner)?;
         self.remove_leftovers()
     }
 

@@ -87,7 +87,7 @@ pub(crate) struct NewIdentity {
 
 pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<NewIdentity> {
     let id = new_id()?;
-    let text = format!("{FORMAT_LABEL}{}\nid {id}\n", owner.initial_format());
+    let text = format!("{FORMAT_LABEL}{}\nid {id}\n", owner.format());
     Ok(NewIdentity { id, text })
 }
 

@@ -8,7 +8,6 @@ use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    data_dir::format::DataFeature,
     engine::Engine,
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
 };
@@ -35,13 +34,6 @@ pub trait Replica: Engine {
     /// # Errors
     /// Returns [`EngineError::Write`] if the record can only be applied after a restart.
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
-
-    /// Durably raises the format number of the data directory, so that versions that do not support
-    /// `feature` can no longer open the directory.
-    ///
-    /// # Errors
-    /// Fails if the data directory cannot be written.
-    fn allow_feature(&self, feature: DataFeature) -> Result<(), EngineError>;
 
     /// Returns the earliest expiration time that is later than `after`, if any.
     ///

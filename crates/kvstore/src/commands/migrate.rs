@@ -37,14 +37,6 @@ pub(super) struct MigrateCommand {
     /// invalidates all cursors. After turning it on, restart the nodes before you rely on it.
     #[arg(long, value_name = "STATE", conflicts_with = "distribute")]
     changes: Option<FeedState>,
-
-    /// Allow TTLs for the fields of hashes in a database that does not allow them yet
-    ///
-    /// Upgrade every node first. A node that cannot read field TTLs no longer starts after this
-    /// step, which cannot be undone. Running nodes notice the change within seconds.
-    /// This also enables Redis functions. A new database has both without this flag.
-    #[arg(long, conflicts_with = "distribute")]
-    enable_field_ttls: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -67,8 +59,6 @@ impl MigrateCommand {
         let (migrations_run, distributed) = if self.distribute {
             let (migrations_run, outcome) = database::distribute(&settings)?;
             (migrations_run, Some(outcome))
-        } else if self.enable_field_ttls {
-            (database::enable_field_ttls(&settings)?, None)
         } else {
             (database::migrate(&settings)?, None)
         };
@@ -84,9 +74,6 @@ impl MigrateCommand {
             Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
         output::print((summary + distribution_note).as_bytes())?;
-        if self.enable_field_ttls {
-            output::print(b"field TTLs are enabled\n")?;
-        }
 
         if let Some(routing) = settings.database.routing()
             && database::switch_routing(&settings)?

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use kvstore_postgres::{
     CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, WorkerRoute,
-    distribute_postgres, enable_postgres_field_ttls, examine_postgres, examine_postgres_routing,
-    migrate_postgres, open_cached, open_postgres, switch_postgres_feed, switch_postgres_routing,
+    distribute_postgres, examine_postgres, examine_postgres_routing, migrate_postgres, open_cached,
+    open_postgres, switch_postgres_feed, switch_postgres_routing,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -37,11 +37,6 @@ pub(crate) async fn open(
 /// Creates or upgrades the schema. Returns the number of migrations that ran.
 pub(crate) fn migrate(settings: &ServerSettings) -> anyhow::Result<usize> {
     run_blocking(settings, migrate_postgres(config(settings)?))
-}
-
-/// Like [`migrate`], but also enables field TTLs in an existing store.
-pub(crate) fn enable_field_ttls(settings: &ServerSettings) -> anyhow::Result<usize> {
-    run_blocking(settings, enable_postgres_field_ttls(config(settings)?))
 }
 
 /// Like [`migrate`], but also shards the entries table.

@@ -59,7 +59,6 @@ mod errors;
 mod expiry;
 mod feed;
 mod fence;
-mod field_ttls;
 mod limits;
 mod pool;
 mod reads;
@@ -81,13 +80,13 @@ pub use self::{
     },
     pool::pooling_mode::{PoolingError, PoolingMode},
     routing::examine::WorkerRoute,
-    schema::{REQUIRED_SCHEMA, distribute::DistributeOutcome},
+    schema::distribute::DistributeOutcome,
     statements::row_security::HIDDEN_ROWS_ADVICE,
 };
 pub(crate) use self::{
     diagnostics::examine::examine,
     routing::{examine::examine_routing, switch::switch_routing},
-    schema::{SchemaGoal, distribute::distribute, feed_switch::switch_feed, migrate},
+    schema::{distribute::distribute, feed_switch::switch_feed, migrate},
     store::PostgresStore,
     store_clock::TimeSource,
 };

@@ -28,7 +28,6 @@ use super::{
     expiry::{saved_time::SavedTime, sweeper::Sweeper},
     feed::{ChangeFeed, FeedTrimmer},
     fence::FenceTables,
-    field_ttls::{FieldTtlMonitor, check_field_ttls},
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::{ConnectionPool, availability::NO_STANDBY},
     reads::{
@@ -143,7 +142,6 @@ impl PostgresStore {
         let monitor = WorkerMonitor(Arc::clone(pool));
         tasks.extend([
             BackgroundTask::repeat(pool, every, trimmer),
-            BackgroundTask::repeat(pool, every, FieldTtlMonitor(Arc::clone(pool))),
             BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, statistics),
             BackgroundTask::repeat(pool, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
         ]);
@@ -314,10 +312,6 @@ impl Store for PostgresStore {
 
     fn client_presence(&self) -> Option<&dyn ClientPresence> {
         Some(&self.presence)
-    }
-
-    fn check_field_ttls(&self) -> Result<(), StoreError> {
-        check_field_ttls(&self.pool)
     }
 
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {

@@ -167,10 +167,6 @@ impl Store for CachedStore {
         self.backing_store().client_presence()
     }
 
-    fn check_field_ttls(&self) -> Result<(), StoreError> {
-        self.backing_store().check_field_ttls()
-    }
-
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         self.backing_store().changes_end().await
     }

@@ -70,12 +70,10 @@ impl CommandError {
         matches!(self, Self::Limit(text) if *text == REPLY_TOO_LARGE_TEXT)
     }
 
-    /// Returns whether the command may have been applied.
+    /// Returns whether the command may have been applied. A leader never sends such an error, so
+    /// that its follower looks for the receipt instead.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
-        match self {
-            Self::Remote(error) => error.is_outcome_unknown,
-            _ => self.service_error().is_some_and(ServiceError::is_outcome_unknown),
-        }
+        self.service_error().is_some_and(ServiceError::is_outcome_unknown)
     }
 
     pub(crate) fn is_timeout(&self) -> bool {

@@ -55,7 +55,6 @@ pub(crate) struct RemoteError {
     pub(crate) text: String,
     pub(crate) is_retryable: bool,
     pub(crate) may_succeed_individually: bool,
-    pub(crate) is_outcome_unknown: bool,
     pub(crate) reason: Option<RejectionReason>,
 }
 

@@ -29,7 +29,6 @@ use super::{
 use crate::{
     error::{CommandError, TIMED_OUT},
     handler::command::CommandResult,
-    node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
 
@@ -87,8 +86,6 @@ pub(super) enum ScriptInterruption {
 }
 
 pub(super) struct Interpreter {
-    /// The version in the `redis` table, which is read-only.
-    pub(super) version: RedisVersion,
     pub(super) environment: Table,
     script_runner: Function,
     pub(super) function_runner: Function,
@@ -100,7 +97,7 @@ pub(super) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(super) fn new(version: RedisVersion) -> mlua::Result<Self> {
+    pub(super) fn new() -> mlua::Result<Self> {
         let libraries = StdLib::TABLE
             | StdLib::STRING
             | StdLib::MATH
@@ -112,13 +109,11 @@ impl Interpreter {
         let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
         let quota = Rc::new(Cell::new(quota));
 
-        let (environment, script_runner, function_runner) =
-            builtins::install(&lua, version, &quota)?;
+        let (environment, script_runner, function_runner) = builtins::install(&lua, &quota)?;
 
         let interrupt_quota = Rc::clone(&quota);
         lua.set_interrupt(move |_| interrupt_quota.get().check_time().map(|()| VmState::Continue));
         Ok(Self {
-            version,
             environment,
             script_runner,
             function_runner,
@@ -337,7 +332,7 @@ mod tests {
     /// Runs a script in a new interpreter with `spare_bytes` of memory beyond what the interpreter
     /// itself needs. Every command returns its arguments.
     fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, ScriptInterruption> {
-        let interpreter = Interpreter::new(RedisVersion::WithFieldTtls).unwrap();
+        let interpreter = Interpreter::new().unwrap();
         let bytecode = builtins::compiler_for(source.as_bytes()).compile(source).unwrap();
         let quota = ScriptQuota {
             deadline: Instant::now() + Duration::from_secs(600),

@@ -17,7 +17,7 @@ use crate::{
     error::CommandError,
     handler::{command::CommandContext, side_effects::SideEffect},
     limits::{LIBRARIES_BYTES_MAX, LIBRARY_HEAP_BYTES},
-    node::{function_cache::CompiledLibrary, redis_version::RedisVersion},
+    node::function_cache::CompiledLibrary,
 };
 
 /// A library's top level may use this fraction of a transaction's time. That is half a second, as in
@@ -40,8 +40,7 @@ pub(crate) fn registered_functions(
     let heap_bytes = LIBRARY_HEAP_BYTES.min(budget_bytes / 2);
     let _reservation = context.view.reserve(heap_bytes)?;
 
-    let version = RedisVersion::of(&context.node.service);
-    let interpreter = Interpreter::new(version).map_err(|error| format!("ERR {error}"))?;
+    let interpreter = Interpreter::new().map_err(|error| format!("ERR {error}"))?;
 
     let own_deadline = Instant::now() + context.view.time_limits().transaction / TIME_DIVISOR;
     let deadline = own_deadline.min(context.deadline.at);

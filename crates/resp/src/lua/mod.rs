@@ -42,7 +42,6 @@ use crate::{
         side_effects::SideEffect,
     },
     limits::SCRIPT_HEAPS_BYTES,
-    node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
 
@@ -75,7 +74,6 @@ pub(crate) fn run(
     access: ScriptAccess,
 ) -> CommandResult {
     let budget_bytes = usize::try_from(context.node.service.budget().limit()).unwrap_or(usize::MAX);
-    let version = RedisVersion::of(&context.node.service);
     let random_seed = context.state.operation.next_random_seed();
 
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
@@ -90,8 +88,8 @@ pub(crate) fn run(
         };
 
         let interpreter = match INTERPRETER.take() {
-            Some(cached) if cached.version == version => cached,
-            _ => Interpreter::new(version).map_err(|error| format!("ERR {error}"))?,
+            Some(cached) => cached,
+            None => Interpreter::new().map_err(|error| format!("ERR {error}"))?,
         };
 
         let result =

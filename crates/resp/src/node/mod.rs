@@ -20,7 +20,6 @@ pub(crate) mod outage;
 pub(crate) mod peer_message;
 mod prefix_index;
 pub(crate) mod presence;
-pub(crate) mod redis_version;
 pub(crate) mod scan_cursors;
 pub(crate) mod script_cache;
 pub(crate) mod state;
@@ -31,3 +30,8 @@ pub(crate) mod unique_time;
 pub(crate) mod unsupported;
 pub(crate) mod wait_queues;
 pub(crate) mod watch_counts;
+
+/// The Redis version that the server reports. Programs choose their commands by it.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+/// The same version, with one byte for each of its parts.
+pub(crate) const REDIS_VERSION_NUMBER: u32 = 0x07_04_00;

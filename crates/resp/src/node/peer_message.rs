@@ -17,8 +17,7 @@ pub(crate) const LIST_CLIENTS: u8 = 5;
 pub(crate) const EVENT_FLAGS: u8 = 6;
 /// A `ClientFilter` and an `Interruption` in JSON. The response is the number of affected clients.
 pub(crate) const INTERRUPT_CLIENTS: u8 = 7;
-/// Like `INTERRUPT_CLIENTS`, for a filter with an age. An earlier version must decline that filter,
-/// because it would ignore the age and interrupt all of its clients.
+/// Like `INTERRUPT_CLIENTS`, for a filter with an age.
 pub(crate) const INTERRUPT_CLIENTS_BY_AGE: u8 = 8;
 
 pub(crate) fn encode(kind: u8, payload: &[u8]) -> Bytes {

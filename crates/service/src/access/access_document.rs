@@ -17,14 +17,13 @@ const FORMAT: u32 = 1;
 pub struct TokenRecord {
     /// The token's unique name.
     pub name: String,
-    /// Stored as `rights` and `prefixes`. A version that does not support multiple grants reads
-    /// only these fields, so it can only allow less than intended.
+    /// Stored as the top-level fields `rights` and `prefixes`.
     #[serde(flatten)]
     first_grant: PermissionGrant,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     further_grants: Vec<PermissionGrant>,
-    /// The indexes of the grants that also have the `reserve` permission. It is not stored among
-    /// their `rights`, because a version that does not know it would reject all tokens.
+    /// The indexes of the grants that also have the `reserve` permission. The stored format
+    /// keeps it out of their `rights`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reserve_grants: Vec<usize>,
     /// The creation time, in microseconds since the Unix epoch.
@@ -165,19 +164,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_grant_is_stored_in_the_legacy_fields() {
-        let legacy_json = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
-        let mut record: TokenRecord = serde_json::from_str(legacy_json).expect("a record");
+    fn first_grant_is_stored_in_the_top_level_fields() {
+        let stored_json = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
+        let mut record: TokenRecord = serde_json::from_str(stored_json).expect("a record");
         assert_eq!(
             record.grants(),
             [PermissionGrant { rights: vec![Permission::Read], prefixes: vec!["team/".into()] }]
         );
-        assert_eq!(serde_json::to_string(&record).expect("JSON"), legacy_json);
+        assert_eq!(serde_json::to_string(&record).expect("JSON"), stored_json);
         record.further_grants.push(PermissionGrant::unscoped(&[Permission::Write]));
         let stored = serde_json::to_string(&record).expect("JSON");
         assert_eq!(
             stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""),
-            legacy_json
+            stored_json
         );
     }
 

@@ -44,7 +44,12 @@ impl Session<'_> {
         token: TokenSpec,
     ) -> Result<(TokenRecord, String), ServiceError> {
         self.caller.check(Permission::Admin)?;
-        self.check_token_support(&token).await?;
+        if !self.token_cache().has_root() {
+            return Err(ServiceError::TokenConflict(
+                "start the server with KVSTORE_TOKEN first, because without a root token every \
+                 client has all permissions",
+            ));
+        }
 
         let secret = generate_secret()?;
         let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
@@ -79,26 +84,6 @@ impl Session<'_> {
             tracing::info!(by = self.caller.name(), token = name, "token revoked");
         }
         Ok(existed)
-    }
-
-    /// Checks that the server has a root token, and that the cluster supports the permissions.
-    async fn check_token_support(&self, token: &TokenSpec) -> Result<(), ServiceError> {
-        if !self.token_cache().has_root() {
-            return Err(ServiceError::TokenConflict(
-                "start the server with KVSTORE_TOKEN first, because without a root token every \
-                 client has all permissions",
-            ));
-        }
-
-        let has_reserve =
-            token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
-        if has_reserve
-            && let Some(cluster) = self.store.cluster()
-            && !cluster.supports_reserve().await
-        {
-            return Err(RejectionReason::UpgradeIncomplete.into());
-        }
-        Ok(())
     }
 
     /// Adds a token to the document, after removing the tokens that have expired.

@@ -3,12 +3,11 @@
 //! A message is an entry with a one-second TTL, so the change feed carries it to every node in
 //! commit order. Its key is `pubsub:<channel>:<number>` followed by U+FDD0, a Unicode noncharacter.
 //! Keys with that prefix and that last character are reserved. Clients cannot read or write them,
-//! and listings skip them. The key still matches the pattern `pubsub:<channel>:<anything>` because
-//! nodes of earlier versions recognize messages by that pattern.
+//! and listings skip them.
 //!
-//! An HTTP write to an ordinary key that matches the pattern also publishes its value, and so does
-//! `PUBLISH` on a node of an earlier version. A transaction that only wants to store such a key
-//! adds the *silence marker* to its batch. Subscribers then skip the batch's ordinary keys.
+//! An HTTP write to an ordinary key of the form `pubsub:<channel>:<anything>` also publishes its
+//! value. A transaction that only wants to store such a key adds the *silence marker* to its batch.
+//! Subscribers then skip the batch's ordinary keys.
 
 use std::sync::LazyLock;
 

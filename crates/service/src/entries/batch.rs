@@ -139,8 +139,7 @@ impl Session<'_> {
     /// Returns the items that the service adds to a batch. These are the records of the original
     /// names, and for an undo a marker that keeps its keys under `pubsub:` from being published.
     fn hidden_items(&self, batch: &WriteBatch, extras: &BatchExtras) -> Vec<Item> {
-        let mut hidden: Vec<_> =
-            extras.names.iter().filter_map(|name| name.to_item(&*self.store)).collect();
+        let mut hidden: Vec<_> = extras.names.iter().map(LongName::to_item).collect();
 
         if extras.is_undo
             && self.has_change_feed()

@@ -31,7 +31,7 @@ impl Session<'_> {
 
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");
         let requested_count = batch.items().len();
-        if !names.is_empty() && self.store.supports_collections() {
+        if !names.is_empty() {
             batch = self
                 .with_name_records(&batch, names)
                 .ok_or_else(ServiceError::unexpected_outcome)?;

@@ -3,15 +3,7 @@
 use kvstore_storage::ReservedRead;
 use kvstore_types::{Consistency, Page, RangeQuery};
 
-use crate::{Permission, Service, ServiceError, Session, entries::read_range::page::read_page};
-
-impl Service {
-    /// Returns whether the fields of hashes can get TTLs. This can change while the node runs.
-    #[must_use]
-    pub fn supports_field_ttls(&self) -> bool {
-        self.store.supports_field_ttls()
-    }
-}
+use crate::{Permission, ServiceError, Session, entries::read_range::page::read_page};
 
 impl Session<'_> {
     /// Reads one page of a key range from this node's data. Unlike [`Self::read_range`], it does not

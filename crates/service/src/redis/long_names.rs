@@ -65,13 +65,12 @@ impl LongName {
         self.record.clone().into()
     }
 
-    /// Returns the write of the record. Returns `None` while a node of the cluster runs a version
-    /// without collections, because that version would show hidden entries to clients.
-    pub(crate) fn to_item(&self, store: &dyn Store) -> Option<Item> {
-        store.supports_collections().then(|| Item {
+    /// Returns the write of the record.
+    pub(crate) fn to_item(&self) -> Item {
+        Item {
             key: name_record_key(&self.key),
             mutation: Mutation::Put { value: self.record(), ttl: None },
             condition: None,
-        })
+        }
     }
 }

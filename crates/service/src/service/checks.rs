@@ -23,18 +23,10 @@ impl Service {
         self.check_value_size(value.len(), item)?;
 
         let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else { return Ok(()) };
-        check_inline_head(kind, &value.bytes).map_err(|reason| {
-            ServiceError::InvalidCollection {
-                reason: format!("{reason}; add elements with the elements endpoint instead"),
-                item,
-            }
-        })?;
-
-        if self.store.supports_collections() {
-            Ok(())
-        } else {
-            Err(RejectionReason::UpgradeIncomplete.into())
-        }
+        check_inline_head(kind, &value.bytes).map_err(|reason| ServiceError::InvalidCollection {
+            reason: format!("{reason}; add elements with the elements endpoint instead"),
+            item,
+        })
     }
 
     pub(crate) fn check_value_size(

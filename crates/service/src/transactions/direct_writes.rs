@@ -29,7 +29,7 @@ impl Session<'_> {
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
 
-        let name = name.and_then(|name| name.to_item(&*self.store));
+        let name = name.map(|name| name.to_item());
         let items = [item].into_iter().chain(marker).chain(name).collect();
         let batch =
             WriteBatch::last_of_each(items).map_err(|_| ServiceError::unexpected_outcome())?;
@@ -63,7 +63,7 @@ impl Session<'_> {
             return Ok(false);
         }
 
-        items.extend(names.iter().filter_map(|name| name.to_item(&*self.store)));
+        items.extend(names.iter().map(LongName::to_item));
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
         if is_divisible && self.store.spans_shards(&batch) {
             return Ok(false);

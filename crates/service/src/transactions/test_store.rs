@@ -166,14 +166,6 @@ impl ClusterNode for Leader {
 
     fn set_write_gate(&self, _: Arc<dyn WriteGate>) {}
 
-    fn supports_collections(&self) -> bool {
-        true
-    }
-
-    async fn supports_reserve(&self) -> bool {
-        true
-    }
-
     fn may_collect_garbage(&self) -> bool {
         true
     }

@@ -299,18 +299,6 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Checks that no node of an earlier version can use the store, so that the fields of hashes
-    /// may get TTLs and function libraries may be stored. This does not wait, and it never fails
-    /// again once it has succeeded. The default suits a store that only one process can open, so a
-    /// wrapper must forward this call.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotSupported`] with the steps that enable field TTLs. A node that
-    /// cannot reach its cluster or database returns a rejection instead, because it cannot tell.
-    fn check_field_ttls(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
     /// Returns the operations on the store's files, unless an external database keeps the data.
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         None
@@ -346,10 +334,6 @@ impl dyn Store {
         Ok(())
     }
 
-    pub fn supports_collections(&self) -> bool {
-        self.cluster().is_none_or(ClusterNode::supports_collections)
-    }
-
     /// Returns where a request for these keys goes.
     pub fn destination_of<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Destination {
         if !self.has_shards() {
@@ -362,10 +346,6 @@ impl dyn Store {
     pub fn spans_shards(&self, batch: &WriteBatch) -> bool {
         self.destination_of(batch.items().iter().map(|item| &item.key))
             == Destination::SeveralShards
-    }
-
-    pub fn supports_field_ttls(&self) -> bool {
-        self.check_field_ttls().is_ok()
     }
 
     pub fn may_collect_garbage(&self) -> bool {

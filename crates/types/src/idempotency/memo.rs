@@ -1,9 +1,7 @@
 //! The format of the *memo* of an idempotency record, which holds the results of a batch's
 //! increments.
 //!
-//! The results are separated by commas, and a counter that is not JSON is enclosed in quotes. Older
-//! versions of kvstore read every result as JSON, so the quotes make them return it as a string
-//! too.
+//! The results are separated by commas, and a counter that is not JSON is enclosed in quotes.
 //!
 //! If any quoted result has a media type, a comma and one line for each quoted result follow. The
 //! line is that result's media type, or is empty if it has none.

@@ -81,8 +81,6 @@ pub(crate) async fn run(
         Err(error) => return summary.add("cluster", Err(error)),
     };
     let rate = RequestRate(options.rate);
-    let model_plan =
-        if options.earlier_binary.is_some() { ModelPlan::MIXED_VERSIONS } else { ModelPlan::MIXED };
     if options.failovers > 0 {
         summary.add(
             "leader killed",
@@ -91,7 +89,7 @@ pub(crate) async fn run(
                 options.failovers,
                 LeaderExit::Killed,
                 rate,
-                model_plan,
+                ModelPlan::MIXED,
                 &setup.scratch,
             )
             .await,
@@ -105,7 +103,7 @@ pub(crate) async fn run(
                 options.handovers,
                 LeaderExit::Stopped,
                 rate,
-                model_plan,
+                ModelPlan::MIXED,
                 &setup.scratch,
             )
             .await,

@@ -188,11 +188,9 @@ impl ClusterRun {
             Recording::start(self.rate.histories(histories::plan(clients.clone(), round)?));
         let transactions =
             TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
-        let plan =
-            if self.versions.is_some() { ModelPlan::MIXED_VERSIONS } else { ModelPlan::MIXED };
         let expects_corruption =
             steps.iter().any(|step| step.first.fault == ClusterFault::TableByteFlipped);
-        let plan = self.rate.model(ModelPlan { expects_corruption, ..plan });
+        let plan = self.rate.model(ModelPlan { expects_corruption, ..ModelPlan::MIXED });
         let model = ModelLoad::start(&NodeClients::of(&self.deployment), plan);
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {

@@ -4,8 +4,7 @@
 //! the rounds as the leader in turn. The other nodes change their version after every second round,
 //! so each leader meets both majorities, and each binary opens the other's data.
 //!
-//! Some member must run the earlier binary at all times. Otherwise the cluster would enable its new
-//! features, and reject that binary from then on.
+//! Some member runs the earlier binary at all times, so that every fault meets both versions.
 
 use std::path::PathBuf;
 

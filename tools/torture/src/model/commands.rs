@@ -86,8 +86,6 @@ pub(super) const MIXED: &[CommandFamily] = &[
     EXPIRING_FIELDS,
 ];
 
-pub(super) const WITHOUT_FIELD_TTLS: &[CommandFamily] = MIXED.split_at(MIXED.len() - 2).0;
-
 /// Hashes whose deadlines have passed long ago or will never be reached. The field `n` is a counter,
 /// and a padded value makes a hash paged.
 const FIELD_TTLS: CommandFamily = family(

@@ -50,9 +50,6 @@ impl ModelPlan {
         pause_max: Duration::from_millis(2),
         expects_corruption: false,
     };
-    /// The earlier binary may lack field TTLs, which the whole cluster then refuses.
-    pub(crate) const MIXED_VERSIONS: Self =
-        Self { families: commands::WITHOUT_FIELD_TTLS, ..Self::MIXED };
     /// There is only one team, so that no write to another key shares a commit.
     pub(super) const QUEUE: Self =
         Self { families: &[commands::QUEUE], teams: 1, pause_max: Duration::ZERO, ..Self::MIXED };

@@ -180,13 +180,3 @@ fn hash_outlives_its_last_field_only_until_it_is_reclaimed() {
     assert_last_rejected(&[SET_WITH_SHORT_TTL, "HLEN @a -> 0", exists, "EXISTS @a -> 0", exists]);
     assert_last_rejected(&[SET_WITH_TTL, "HPEXPIREAT @a 1 FIELDS 1 n -> [2]", exists]);
 }
-
-#[test]
-fn plan_for_mixed_versions_leaves_out_exactly_the_field_ttls() {
-    for family in commands::MIXED {
-        let has_field_ttls = family.reads.iter().any(|read| read.starts_with("HPEXPIRETIME"));
-        let is_included =
-            commands::WITHOUT_FIELD_TTLS.iter().any(|other| other.name == family.name);
-        assert_ne!(is_included, has_field_ttls, "{}", family.name);
-    }
-}

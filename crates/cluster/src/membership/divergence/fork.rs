@@ -163,8 +163,7 @@ impl<E: Replica> ForkCheck<E> {
     /// The leader's side of [`Self::check_leader`].
     pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
-        // Nodes of message version 2 send no term. The maximum forces a confirmation by a majority.
-        let asker_term = body.take_varint().unwrap_or(u64::MAX);
+        let asker_term = body.take_varint()?;
 
         Ok(self.look_up_entry(entry, asker_term).await.encode())
     }

@@ -265,10 +265,6 @@ impl<E: Replica> Store for ClusterStore<E> {
         Some(self)
     }
 
-    fn check_field_ttls(&self) -> Result<(), StoreError> {
-        self.member.membership.upgrade_gate.check_field_ttls()
-    }
-
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         Some(self)
     }

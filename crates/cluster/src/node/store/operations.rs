@@ -12,7 +12,6 @@ use kvstore_storage::{
 use tokio::sync::mpsc;
 
 use super::ClusterStore;
-use crate::features::COLLECTIONS;
 
 #[async_trait]
 impl<E: Replica> ClusterNode for ClusterStore<E> {
@@ -56,14 +55,6 @@ impl<E: Replica> ClusterNode for ClusterStore<E> {
 
     fn set_write_gate(&self, gate: Arc<dyn WriteGate>) {
         self.member.writes.leader_writes.set_write_gate(gate);
-    }
-
-    fn supports_collections(&self) -> bool {
-        self.member.membership.upgrade_gate.has_enabled(&COLLECTIONS)
-    }
-
-    async fn supports_reserve(&self) -> bool {
-        self.member.membership.upgrade_gate.supports_reserve().await
     }
 
     fn may_collect_garbage(&self) -> bool {

@@ -23,8 +23,8 @@ impl<E: Replica> ClusterStore<E> {
         member.health.poller.record_log_ends(std::iter::empty());
         member.transfer.to_best_successor().await;
 
-        // Forwarded writes have completed, but their replies are still in flight. A node of an
-        // earlier version would report an unknown outcome without them.
+        // Forwarded writes have completed, but their replies are still in flight. A follower needs
+        // the reply to a request that has no receipt in the log.
         tokio::time::sleep(REPLY_DRAIN_DELAY).await;
         self.disconnect();
         member.resources.log.feed.close();

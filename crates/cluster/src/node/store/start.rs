@@ -46,7 +46,6 @@ impl<E: Replica> ClusterStore<E> {
             HandshakeSecrets::new(&membership.secret, membership.secondary_secret.as_deref()),
             membership.connect,
             timing.connect(),
-            Arc::clone(state.features()),
         ));
         let snapshots = SnapshotManager::new(Arc::clone(&engine) as _);
         let network = PeerNetwork {

@@ -56,9 +56,8 @@ impl ReplicationReceiver {
         &self,
         mut request: AppendEntriesRequest<Types>,
     ) -> Result<AppendResult<Types>, String> {
-        // A leader that runs an older version of kvstore may send its own term together with a
-        // commit index from a later term. Ignore that index, because it does not prove that the
-        // entries from the sender's term were committed.
+        // A commit index from a term after the sender's own does not prove that the entries from
+        // the sender's term were committed, so ignore it.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
 
         if deliberate_bug::is_enabled("waits-for-a-full-follower") {

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
-    features::{ClusterFeature, EnabledFeatures, FEATURES},
     raft::{
         proposals::ProposalTracker, receipts::ReceiptTracker, snapshot::SnapshotManager,
         term_starts,
@@ -55,7 +54,6 @@ pub(super) struct Applier {
     /// The index of the first entry that the leader evaluated against a different state. Neither
     /// this entry nor any later one is applied.
     pub(super) diverged_at: OnceLock<u64>,
-    pub(super) features: Arc<EnabledFeatures>,
 }
 
 impl Applier {
@@ -63,11 +61,6 @@ impl Applier {
     pub(super) fn load(&self) -> Result<(), EngineError> {
         if let Some(number) = self.replica.meta(CLUSTER_NUMBER_META_KEY)? {
             self.feed.set_store_id(decode_cluster_number(&number)?);
-        }
-        for feature in FEATURES {
-            if self.replica.meta(feature.meta_key)?.is_some() {
-                self.enable(feature)?;
-            }
         }
 
         // A node that has not joined a cluster has no membership.
@@ -79,12 +72,6 @@ impl Applier {
 
         *self.next_expiry.lock() = next_expiry(&*self.replica)?;
         self.publish(self.replica.applied().number);
-        Ok(())
-    }
-
-    fn enable(&self, feature: &ClusterFeature) -> Result<(), EngineError> {
-        self.replica.allow_feature(feature.data)?;
-        self.features.insert(feature);
         Ok(())
     }
 
@@ -138,12 +125,6 @@ impl Applier {
 
     /// Applies the changes of a commit group, and reports them to watchers and waiting requests.
     fn apply_record(&self, id: RecordId, record: &Arc<CommitRecord>) -> Result<(), EngineError> {
-        for feature in FEATURES {
-            if record.meta.iter().any(|(name, _)| name == feature.meta_key) {
-                self.enable(feature)?;
-            }
-        }
-
         let bug_drops_keys = deliberate_bug::is_enabled("leader-misses-a-change")
             && self.proposals.is_waiting()
             && id.number.is_multiple_of(100);

@@ -15,10 +15,7 @@ use tokio::sync::watch;
 
 use self::{applier::Applier, skipped_entries::hide_skipped_entries};
 use super::{proposals::ProposalTracker, receipts::ReceiptTracker, snapshot::SnapshotManager};
-use crate::{
-    features::EnabledFeatures,
-    raft_types::{RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id},
-};
+use crate::raft_types::{RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id};
 
 /// This node's Raft instance.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
@@ -35,7 +32,6 @@ impl StateMachine {
         feed: Arc<ChangeFeed>,
         proposals: Arc<ProposalTracker>,
     ) -> Result<Self, EngineError> {
-        // An earlier version may have skipped log entries, which watchers must not see as changes.
         hide_skipped_entries(&*replica, &feed)?;
 
         // This random ID marks the requests that this process forwards to the leader.
@@ -52,7 +48,6 @@ impl StateMachine {
             next_expiry: Default::default(),
             applied_position: Default::default(),
             diverged_at: Default::default(),
-            features: Default::default(),
         };
 
         applier.load()?;
@@ -77,10 +72,6 @@ impl StateMachine {
     /// it did.
     pub(crate) fn diverged_at(&self) -> Option<u64> {
         self.0.diverged_at.get().copied()
-    }
-
-    pub(crate) fn features(&self) -> &Arc<EnabledFeatures> {
-        &self.0.features
     }
 
     /// Returns a receiver for the error that stops the state machine.

@@ -82,9 +82,8 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass
     };
     let batch = batch.map_err(|_| DecodeError::OutOfRange)?;
 
-    let class = take_space_class(body, &batch);
-    // Earlier versions omit the count.
-    let request_count = if body.rest.is_empty() { 1 } else { body.size()? };
+    let class = take_space_class(body, &batch)?;
+    let request_count = body.size()?;
     let recreated = if body.rest.is_empty() { Vec::new() } else { body.list(BodyReader::size)? };
     Ok((batch.with_request_count(request_count).with_recreated(recreated), class))
 }

@@ -2,7 +2,7 @@
 //! leader may have and still accept the batch.
 //!
 //! The class takes two bytes. The first is `FREES_SPACE` if the batch may use the space below the
-//! free-space threshold. The second selects the class, and message version 5 ignores it.
+//! free-space threshold. The second selects the class.
 //!
 //! ```text
 //! bytes   class       writes
@@ -13,9 +13,9 @@
 //! ```
 
 use kvstore_storage::SpaceClass;
-use kvstore_types::WriteBatch;
+use kvstore_types::{WriteBatch, encoding::Reader as _};
 
-use crate::transport::value_codec::BodyReader;
+use crate::transport::value_codec::{BodyReader, DecodeResult};
 
 const FREES_SPACE: u8 = 1;
 const REMOVAL: u8 = 0;
@@ -34,15 +34,14 @@ pub(super) fn put_space_class(out: &mut Vec<u8>, class: SpaceClass, batch: &Writ
     });
 }
 
-pub(super) fn take_space_class(body: &mut BodyReader<'_>, batch: &WriteBatch) -> SpaceClass {
-    let class = match body.rest {
-        [FREES_SPACE, RESERVE, ..] => SpaceClass::Reserve,
-        [FREES_SPACE, ESSENTIAL, ..] => SpaceClass::Essential,
-        [FREES_SPACE, ..] => SpaceClass::Removal,
+pub(super) fn take_space_class(
+    body: &mut BodyReader<'_>,
+    batch: &WriteBatch,
+) -> DecodeResult<SpaceClass> {
+    Ok(match body.rest.take_array()? {
+        [FREES_SPACE, RESERVE] => SpaceClass::Reserve,
+        [FREES_SPACE, ESSENTIAL] => SpaceClass::Essential,
+        [FREES_SPACE, _] => SpaceClass::Removal,
         _ => SpaceClass::of(batch),
-    };
-
-    // Earlier versions omit the zeros, so the message may end before the second byte.
-    body.rest = body.rest.get(2..).unwrap_or_default();
-    class
+    })
 }

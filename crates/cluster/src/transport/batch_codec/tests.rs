@@ -18,24 +18,19 @@ fn decoded(bytes: &[u8]) -> StoreError {
 }
 
 #[test]
-fn request_count_follows_the_class_and_may_be_absent() {
+fn class_request_count_and_recreated_items_round_trip() {
     let mutation = Mutation::Put { value: "v".into(), ttl: None };
     let item = Item { key: kvstore_types::Key::new("k").unwrap(), mutation, condition: None };
     let batch = WriteBatch::one(item, None);
-    // Earlier versions end the message after this many bytes of the class.
-    for (class, class_bytes) in [
-        (SpaceClass::Ordinary, 0),
-        (SpaceClass::Removal, 1),
-        (SpaceClass::Reserve, 2),
-        (SpaceClass::Essential, 2),
-    ] {
+    for class in
+        [SpaceClass::Ordinary, SpaceClass::Removal, SpaceClass::Reserve, SpaceClass::Essential]
+    {
         let merged = batch.clone().with_request_count(100);
         let body = encode_batch(&merged, class);
         assert_eq!(decode_batch(&body), Ok((merged, class)));
         let recreating = batch.clone().with_recreated(vec![0]);
         assert_eq!(decode_batch(&encode_batch(&recreating, class)), Ok((recreating, class)));
-        let earlier = body.slice(..body.len() - 3 + class_bytes);
-        assert_eq!(decode_batch(&earlier), Ok((batch.clone(), class)));
+        assert_eq!(decode_batch(&body.slice(..body.len() - 1)), Err(DecodeError::Truncated));
     }
 }
 
@@ -52,7 +47,7 @@ fn every_rejection_reason_round_trips() {
 
 #[test]
 fn unknown_reason_code_preserves_write_outcome() {
-    for (error, old_encoding, reason) in [
+    for (error, start, reason) in [
         (RejectionReason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
         (RejectionReason::WriteStalled.into(), b"\x01\x00\x00", Some(RejectionReason::Unspecified)),
         (RejectionReason::NoMajority.into(), b"\x02\x00\x00", Some(RejectionReason::Unspecified)),
@@ -63,8 +58,8 @@ fn unknown_reason_code_preserves_write_outcome() {
         ),
         (RejectionReason::DataDamaged.into(), b"\x07\x00\x00", Some(RejectionReason::DataDamaged)),
     ] {
-        assert!(encoded(&error).starts_with(old_encoding), "{error}");
-        let other = decoded(&[old_encoding, b"\x05newer"].concat());
+        assert!(encoded(&error).starts_with(start), "{error}");
+        let other = decoded(&[start, b"\x05newer"].concat());
         assert_eq!(
             (other.rejection_reason(), other.is_not_applied()),
             (reason, error.is_not_applied()),

@@ -16,7 +16,7 @@ use crate::raft_types::{
 };
 
 /// Encodes an append request. `known_end` is the last committed entry that the recipient is known
-/// to have had on disk (see `log_ends.rs`). It comes last because version 2 does not send it.
+/// to have had on disk (see `log_ends.rs`).
 ///
 /// The values follow all headers, so that the recipient can slice them out without copying them:
 ///
@@ -65,7 +65,7 @@ pub(crate) fn decode_append(
         .map(|index| EncodedEntry::take(headers, index)?.decode(&mut values))
         .collect::<Result<_, _>>()?;
 
-    let known_end = take_known_end(headers)?;
+    let known_end = take_log_id(headers)?;
     Ok((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, known_end))
 }
 
@@ -104,10 +104,4 @@ pub(crate) fn decode_append_reply(
         HIGHER_VOTE => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
         _ => Err(DecodeError::OutOfRange),
     }
-}
-
-/// Reads the `known_end` of an append or vote request. Version 2 ends its requests before this
-/// field, and all later versions send the whole field.
-pub(super) fn take_known_end(rest: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
-    if rest.is_empty() { Ok(None) } else { take_log_id(rest) }
 }

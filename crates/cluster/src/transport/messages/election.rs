@@ -10,7 +10,6 @@ use kvstore_types::{
 };
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::append::take_known_end;
 use crate::raft_types::{
     LogId, RaftVote, Types,
     codec::{encoded, put_log_id, put_vote, take_log_id, take_required_vote},
@@ -37,7 +36,7 @@ pub(crate) fn decode_vote(
     let vote = take_required_vote(&mut body)?;
     let last_log_id = take_log_id(&mut body)?;
     let is_transfer = body.take_u8()? != 0;
-    let known_end = take_known_end(&mut body)?;
+    let known_end = take_log_id(&mut body)?;
 
     let leadership_transfer_from = if is_transfer {
         let preceding_term = vote.leader_id.term.checked_sub(1);

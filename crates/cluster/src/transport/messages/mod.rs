@@ -2,7 +2,7 @@
 //!
 //! During an upgrade, a cluster contains nodes of two versions. Fields may be appended to a
 //! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
-//! which may only be sent to nodes that state a high enough version in the handshake.
+//! which an older node declines.
 
 mod append;
 mod election;
@@ -19,18 +19,8 @@ pub(crate) use self::{
     tracked::{TrackedRequest, decode_forward_id, decode_tracked, encode_tracked, put_forward_id},
 };
 
-/// The message version of this node. It is compatible with versions 4 to 6 until the cluster has
-/// enabled field TTLs, with versions 2 and 3 until it has enabled collections, and never with
-/// version 1.
+/// The version of the protocol between nodes, which each node states in the handshake.
 pub(crate) const VERSION: u8 = 7;
-/// The first message version that supports field TTLs.
-pub(crate) const FIELD_TTLS_VERSION: u8 = 7;
-/// The first message version that supports the `reserve` permission.
-pub(crate) const RESERVE_VERSION: u8 = 6;
-/// The first message version that supports receipts and broadcasts.
-pub(crate) const RECEIPTS_VERSION: u8 = 5;
-/// The first message version that supports collections and forwarded requests.
-pub(crate) const COLLECTIONS_VERSION: u8 = 4;
 
 // A reply has the same kind as its request, or the kind `FAILED`.
 pub(crate) const FAILED: u8 = 1;
@@ -47,9 +37,6 @@ pub(crate) const READ_INDEX: u8 = 18;
 pub(crate) const NODE_STATUS: u8 = 19;
 pub(crate) const CHANGE_MEMBERS: u8 = 20;
 pub(crate) const HAS_ENTRY: u8 = 22;
-// Version 2 sends these two kinds instead of `CHANGE_MEMBERS` and `WRITE` for some requests.
-pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
-pub(crate) const TIMED_WRITE: u8 = 23;
 /// Wraps a `WRITE` or a forwarded request. The message holds that request's body, its kind and a
 /// `ForwardId`, in this order.
 pub(crate) const TRACKED: u8 = 24;
@@ -62,5 +49,5 @@ pub(crate) const FORWARD: u8 = 128;
 
 /// Returns whether a request of this kind comes from a client of the sender.
 pub(crate) const fn is_forwarded(kind: u8) -> bool {
-    matches!(kind, WRITE | TIMED_WRITE | RESTORE | TRACKED | FORWARD..)
+    matches!(kind, WRITE | RESTORE | TRACKED | FORWARD..)
 }

@@ -59,19 +59,20 @@ fn transfer_is_attributed_only_to_the_leader_of_the_preceding_term() {
 }
 
 #[test]
-fn known_end_may_be_absent_or_followed_by_more_fields_but_not_truncated() {
-    let vote_of_version_2 = [1, 5, 2, 10, 4, 0];
-    let heartbeat_of_version_2 = [2, 5, 2, 10, 4, 0, 0, 0];
+fn known_end_may_be_followed_by_more_fields_but_not_truncated() {
+    let vote_start = [1, 5, 2, 10, 4, 0];
+    let heartbeat_start = [2, 5, 2, 10, 4, 0, 0, 0];
     for (suffix, expected) in [
-        (&[][..], Ok(None)),
+        (&[][..], Err(DecodeError::Truncated)),
+        (&[0, 0], Ok(None)),
         (&[8, 3], Ok(Some(log_id(3, 7)))),
         (&[8, 3, 0xff], Ok(Some(log_id(3, 7)))),
         (&[8], Err(DecodeError::Truncated)),
     ] {
-        let vote = [&vote_of_version_2[..], suffix].concat();
+        let vote = [&vote_start[..], suffix].concat();
         assert_eq!(decode_vote(&vote, None).map(|(_, known_end)| known_end), expected);
 
-        let headers = [&heartbeat_of_version_2[..], suffix].concat();
+        let headers = [&heartbeat_start[..], suffix].concat();
         let append = encoded(|out| out.put_bytes(&headers));
         assert_eq!(decode_append(&append).map(|(_, known_end)| known_end), expected);
     }

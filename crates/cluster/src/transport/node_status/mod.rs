@@ -1,8 +1,5 @@
 //! Defines `NodeStatus`, a node's reply to a poll, which reports its identity, progress and health.
 //! New fields must be appended to the end of the encoding (see `messages/mod.rs`).
-//!
-//! The *message version* is the version of the protocol between nodes. Nodes of different versions
-//! poll each other during a rolling upgrade, so some fields and values exist only for older nodes.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +33,7 @@ pub(crate) struct NodeStatus {
     pub(crate) cluster: u32,
     /// The members of that cluster, as far as the node knows.
     pub(crate) members: Vec<u64>,
-    /// The node's message version.
+    /// The node's version of the protocol between nodes.
     pub(crate) version: u8,
     pub(crate) state: StoreState,
     pub(crate) problem: Option<String>,
@@ -44,17 +41,15 @@ pub(crate) struct NodeStatus {
     pub(crate) term: u64,
     /// The node's system clock.
     pub(crate) wall: Timestamp,
-    /// The revision and timestamp that the node's applied entries have reached. This field is sent
-    /// only for the benefit of nodes with message version 2, which compare it with their own
-    /// position.
+    /// The revision and timestamp that the node's applied entries have reached. No node uses this, but
+    /// it is part of the protocol.
     pub(crate) position: Position,
     /// The last committed entry that the node has on disk, if known.
     pub(crate) durable: Option<LogId>,
     pub(crate) peers: Vec<PeerReport>,
-    /// How long a sync of the node's log takes. Nodes with message version 2 do not send this
-    /// field.
+    /// How long a sync of the node's log takes.
     pub(crate) sync_delay: Duration,
-    /// The node's free disk space, or `u64::MAX` if its message version is below 6.
+    /// The node's free disk space.
     pub(crate) free_bytes: u64,
 }
 
@@ -78,7 +73,7 @@ pub(crate) enum LeaderEligibility {
     /// The node can append to its log, but clients cannot reach it or it rejects new data.
     Impaired = 30,
     /// The node's free space is below `RESERVE_FREE_BYTES_MIN`, so it rejects even the writes that
-    /// keep queue workers running. Message version 5 reads this as `CannotWrite`.
+    /// keep queue workers running.
     BelowReserve = 40,
     /// The node's disk is full, stalled or corrupt, or the node is shutting down.
     CannotWrite = 60,
@@ -151,9 +146,8 @@ impl NodeStatus {
             position: take_position(body)?,
             durable: take_log_id(body)?,
             peers: take_list(body, PeerReport::decode)?,
-            // Earlier versions end the message before one or both of these fields.
-            sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
-            free_bytes: body.take_varint().unwrap_or(u64::MAX),
+            sync_delay: Duration::from_millis(body.take_varint()?),
+            free_bytes: body.take_varint()?,
         })
     }
 }
@@ -182,9 +176,7 @@ impl LeaderEligibility {
     /// Rounds an unknown value up to the next worse level that this version knows.
     const fn from_byte(byte: u8) -> Self {
         match byte {
-            // A node with message version 2 sends 20 if its disk is slow. Treat that node as
-            // eligible, because a slow disk affects eligibility only once it counts as stalled.
-            0 | 20 => Self::Eligible,
+            0 => Self::Eligible,
             1..=30 => Self::Impaired,
             31..=40 => Self::BelowReserve,
             41..=60 => Self::CannotWrite,

@@ -1,4 +1,4 @@
-//! Tests for the encoding of `NodeStatus` across message versions.
+//! Tests for the encoding of `NodeStatus`.
 
 use super::*;
 use crate::raft_types::log_id;
@@ -19,7 +19,7 @@ fn node_status() -> NodeStatus {
         cluster_time: Some(Timestamp::from_micros(5)),
         cluster: 5,
         members: vec![7, 8],
-        version: 6,
+        version: 7,
         state: StoreState::DiskFull,
         problem: Some("full".into()),
         eligibility: LeaderEligibility::Impaired,
@@ -42,19 +42,9 @@ fn fields_of_a_later_version_are_ignored() {
 }
 
 #[test]
-fn earlier_versions_are_read_without_their_missing_fields() {
+fn truncated_status_is_rejected() {
     let encoded = node_status().encode();
-    assert_eq!(
-        NodeStatus::decode(&encoded[..encoded.len() - 1]),
-        Ok(NodeStatus { free_bytes: u64::MAX, ..node_status() })
-    );
-    assert_eq!(
-        NodeStatus::decode(&encoded[..encoded.len() - 2]),
-        Ok(NodeStatus { sync_delay: Duration::ZERO, free_bytes: u64::MAX, ..node_status() })
-    );
-}
-
-#[test]
-fn version_1_is_rejected() {
-    assert!(NodeStatus::decode(b"\x07\x01\x09\x01\x02n1\x00\x05\x02\x07\x08").is_err());
+    for length in 0..encoded.len() {
+        assert!(NodeStatus::decode(&encoded[..length]).is_err(), "{length} bytes");
+    }
 }

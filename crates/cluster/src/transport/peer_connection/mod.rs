@@ -27,7 +27,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::endpoint::{PeerEndpoint, PeerIdentity, PeerRequestHandler};
+pub(crate) use self::endpoint::{PeerEndpoint, PeerRequestHandler};
 use self::frames::{
     BUFFER_BYTES, FrameHeader, KEEPALIVE, PeerFrame, read_bytes, read_header, send,
 };
@@ -72,8 +72,8 @@ pub(crate) enum ConnectionEnd {
 
 /// One end of a connection between two nodes. Dropping it closes the connection.
 pub(crate) struct PeerConnection {
-    /// The node at the other end.
-    pub(crate) peer: PeerIdentity,
+    /// The ID of the node at the other end.
+    pub(crate) peer_id: u64,
     state: Arc<PeerConnectionState>,
     _task: JoinSet<()>,
 }
@@ -94,7 +94,7 @@ impl PeerConnection {
     /// Starts the connection's I/O task.
     pub(crate) fn start(
         stream: BoxStream,
-        peer: PeerIdentity,
+        peer_id: u64,
         end: ConnectionEnd,
         endpoint: Arc<PeerEndpoint>,
     ) -> Self {
@@ -124,13 +124,13 @@ impl PeerConnection {
         task.spawn(async move {
             let _close_on_exit = guard;
             tokio::select! {
-                _ = shared.receive(reader, peer, &endpoint) => {}
+                _ = shared.receive(reader, &endpoint) => {}
                 _ = send(writer, queue) => {}
                 () = endpoint.close_all.cancelled() => {}
             }
         });
 
-        Self { peer, state, _task: task }
+        Self { peer_id, state, _task: task }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -180,7 +180,6 @@ impl PeerConnectionState {
     async fn receive(
         &self,
         reader: ReadHalf<BoxStream>,
-        peer: PeerIdentity,
         endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
@@ -188,8 +187,6 @@ impl PeerConnectionState {
 
         loop {
             let FrameHeader { length, call, kind } = read_header(&mut reader).await?;
-            // The cluster may have enabled a feature since the handshake that the peer lacks.
-            endpoint.admit(peer)?;
 
             // Memory for a request is reserved before its body is read.
             let role = self.role_of(call, kind, endpoint);
@@ -289,7 +286,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::transport::messages::{APPEND, VERSION};
+    use crate::transport::messages::APPEND;
 
     struct Echo;
 
@@ -310,15 +307,15 @@ mod tests {
         let endpoint = Arc::new(PeerEndpoint::default());
         endpoint.handler.get_or_init(|| Arc::downgrade(&handler));
         let (near, far) = tokio::io::duplex(1 << 18);
-        let peer = PeerIdentity { id: 1, version: VERSION };
+        let peer_id = 1;
         let caller = PeerConnection::start(
             Box::new(near),
-            peer,
+            peer_id,
             ConnectionEnd::Dialing { purpose: 0 },
             Arc::clone(&endpoint),
         );
         let _callee =
-            PeerConnection::start(Box::new(far), peer, ConnectionEnd::Accepting, endpoint);
+            PeerConnection::start(Box::new(far), peer_id, ConnectionEnd::Accepting, endpoint);
         let round_trip = async |length| {
             let sent: Bytes = (0..251).cycle().take(length).collect();
             let received = caller.call(APPEND, sent.clone()).await.expect("a reply");

@@ -53,15 +53,13 @@ impl Connector {
         Self { id, secrets, connect, connect_timeout, endpoint, outbound: Mutex::default() }
     }
 
-    /// Starts a connection that another node has dialed. Fails if the handshake fails, or if that
-    /// node's version lacks a feature that the cluster has enabled.
+    /// Starts a connection that another node has dialed.
     pub(super) async fn accept(&self, mut stream: BoxStream) -> io::Result<PeerConnection> {
         let handshake = handshake::respond(&mut stream, self.id, &self.secrets);
-        let peer = timeout(self.connect_timeout * 2, handshake).await??;
-        self.endpoint.admit(peer)?;
+        let peer_id = timeout(self.connect_timeout * 2, handshake).await??;
         Ok(PeerConnection::start(
             stream,
-            peer,
+            peer_id,
             ConnectionEnd::Accepting,
             Arc::clone(&self.endpoint),
         ))
@@ -87,12 +85,12 @@ impl Connector {
     ) -> Result<Arc<PeerConnection>, CallError> {
         let connection = self.dial(url, purpose).await?;
 
-        if connection.peer.id == id {
+        if connection.peer_id == id {
             Ok(connection)
         } else {
             Err(CallError::NotSent(format!(
                 "a different node ({:016x}) is at {url}",
-                connection.peer.id
+                connection.peer_id
             )))
         }
     }
@@ -111,12 +109,11 @@ impl Connector {
             }
 
             let mut stream = (self.connect)(url.to_owned()).await?;
-            let peer = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
-            self.endpoint.admit(peer)?;
+            let peer_id = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
 
             let connection = PeerConnection::start(
                 stream,
-                peer,
+                peer_id,
                 ConnectionEnd::Dialing { purpose: purpose as u8 },
                 Arc::clone(&self.endpoint),
             );

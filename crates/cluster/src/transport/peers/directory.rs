@@ -41,7 +41,7 @@ impl PeerDirectory {
     }
 
     pub(super) fn add_inbound(&self, connection: Arc<PeerConnection>) {
-        self.0.lock().entry(connection.peer.id).or_default().inbound.push(connection);
+        self.0.lock().entry(connection.peer_id).or_default().inbound.push(connection);
     }
 
     pub(super) fn remove_closed_inbound(&self, id: u64) {

@@ -30,7 +30,6 @@ use super::{
     node_status::NodeStatus,
     peer_connection::{BoxStream, CallError, PeerConnection, PeerEndpoint},
 };
-use crate::features::EnabledFeatures;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -47,9 +46,8 @@ impl Peers {
         secrets: HandshakeSecrets,
         connect: PeerConnector,
         connect_timeout: Duration,
-        features: Arc<EnabledFeatures>,
     ) -> Self {
-        let endpoint = Arc::new(PeerEndpoint { features, ..PeerEndpoint::default() });
+        let endpoint = Arc::new(PeerEndpoint::default());
         Self {
             connector: Connector::new(id, secrets, connect, connect_timeout, Arc::clone(&endpoint)),
             endpoint,
@@ -83,7 +81,7 @@ impl Peers {
     ) -> Result<Arc<PeerConnection>, CallError> {
         let address = self.directory.address(id, url);
         if let Some(connection) = self.connector.open_outbound(&address, purpose)
-            && connection.peer.id == id
+            && connection.peer_id == id
         {
             return Ok(connection);
         }
@@ -114,18 +112,13 @@ impl Peers {
     pub(crate) fn node_at(&self, url: &str) -> Option<u64> {
         self.connector
             .open_outbound(url, ConnectionPurpose::Control)
-            .map(|connection| connection.peer.id)
+            .map(|connection| connection.peer_id)
     }
 
-    /// Returns the message version that a member currently runs, if a connection to it is open.
-    pub(crate) fn version(&self, id: u64, url: &str) -> Option<u8> {
-        let purpose = ConnectionPurpose::Control;
-        let connection =
-            match self.connector.open_outbound(&self.directory.address(id, url), purpose) {
-                Some(outbound) if outbound.peer.id == id => outbound,
-                _ => self.directory.inbound(id, purpose)?,
-            };
-        Some(connection.peer.version)
+    /// Returns whether a connection to a member is open, in either direction.
+    pub(crate) fn is_connected(&self, id: u64, url: &str) -> bool {
+        self.node_at(&self.directory.address(id, url)) == Some(id)
+            || self.directory.inbound(id, ConnectionPurpose::Control).is_some()
     }
 
     /// Checks whether a member can be dialed at its URL. If it cannot, looks for the member at
@@ -182,7 +175,7 @@ impl Peers {
 
         self.directory.add_inbound(Arc::clone(&connection));
         connection.closed().await;
-        self.directory.remove_closed_inbound(connection.peer.id);
+        self.directory.remove_closed_inbound(connection.peer_id);
     }
 
     /// Logs the error of an inbound connection if this node has rejected the peer.
@@ -205,9 +198,6 @@ async fn fetch_status(
     connection: Result<Arc<PeerConnection>, CallError>,
 ) -> Result<NodeStatus, CallError> {
     let body = connection?.call(NODE_STATUS, Bytes::new()).await?;
-    NodeStatus::decode(&body).map_err(|error| {
-        CallError::Rejected(format!(
-            "the peer's version is too old or its reply is invalid: {error}"
-        ))
-    })
+    NodeStatus::decode(&body)
+        .map_err(|error| CallError::Rejected(format!("the peer's reply is invalid: {error}")))
 }

@@ -28,7 +28,6 @@ use crate::{
     role::leadership::Leadership,
     transport::{
         batch_codec::WriteReply,
-        messages::RECEIPTS_VERSION,
         peers::{ConnectionPurpose, Peers},
     },
 };
@@ -122,15 +121,10 @@ impl<E: Replica> ServiceSender<E> {
     /// See [`kvstore_storage::ClusterNode::broadcast`].
     pub(crate) async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
         let members = self.members.current();
-        // `RECEIPTS_VERSION` is also the first message version with broadcasts. The version of a
-        // node that is down is unknown, so that node is skipped and causes no delay.
-        let recipients = members.nodes().filter(|(id, node)| {
-            **id != self.id
-                && self
-                    .peers
-                    .version(**id, &node.addr)
-                    .is_some_and(|version| version >= RECEIPTS_VERSION)
-        });
+        // A node that is down is skipped, so that it causes no delay.
+        let recipients = members
+            .nodes()
+            .filter(|(id, node)| **id != self.id && self.peers.is_connected(**id, &node.addr));
 
         let mut calls = Vec::new();
         for (id, node) in recipients {

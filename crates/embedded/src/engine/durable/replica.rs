@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DurableEngine, database::DatabaseGeneration, verify::verify, write_back::WhenFull};
 use crate::{
-    data_dir::format::{DataFeature, allow_feature},
     engine::replica::{Replica, SnapshotOrigin},
     limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
     log::{
@@ -74,13 +73,6 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         }
 
         database.apply(id, record)
-    }
-
-    fn allow_feature(&self, feature: DataFeature) -> Result<(), EngineError> {
-        let directory = &self.context.directory;
-        allow_feature(directory.root(), directory.owner(), feature).map_err(|error| {
-            EngineError::Write(format!("the data format in IDENTITY could not be updated: {error}"))
-        })
     }
 
     fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {

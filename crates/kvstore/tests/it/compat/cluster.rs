@@ -19,20 +19,22 @@ use std::{
 };
 
 use kvstore_cluster::{BoxStream, MembershipSettings, PeerAcceptor, PeerConnector, open_cluster};
-use kvstore_embedded::{EmbeddedConfig, identify};
-use kvstore_storage::{Clock, Store, StoreError, SystemClock};
+use kvstore_embedded::EmbeddedConfig;
+use kvstore_storage::{Clock, Store, SystemClock};
 use kvstore_testkit::pause;
 use kvstore_types::Consistency;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{
+    exchange::send,
     fixture_path,
+    frozen_clock_server::FrozenClockServer,
     requests::assert_responses_match,
     stored::{data_sets, open_embedded_store, serve_and_assert_intact},
     tarball,
 };
-use crate::support::running::{DEADLINE, eventually, expect_exit, kvstore, run};
+use crate::support::running::{DEADLINE, expect_exit, kvstore, run, text};
 
 const PIPE_BYTES: usize = 1 << 16;
 
@@ -149,41 +151,31 @@ fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
     }
 }
 
-/// A member that is down may still have an older version. Until the leader has learned that
-/// member's version, it must remain possible to downgrade the other members.
 #[test]
-fn old_cluster_enables_features_only_when_all_members_have_been_seen() {
+fn old_cluster_gets_the_current_format_and_stores_collections_while_a_member_is_down() {
     for old_format in [3, 5] {
         let set = fixture_path(&format!("stored/cluster-{old_format}-stopped"));
         let dir = TempDir::new().expect("a directory");
-        let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&set, name, &dir));
+        let directories = ["node-0", "node-1"].map(|name| unpack(&set, name, &dir));
 
-        assert_runs_with_format(&set, &directories[..2], old_format);
-        assert_runs_with_format(&set, &directories, 7);
-        assert_runs_with_format(&set, &directories[..2], 7);
-    }
-}
+        let mut others = Vec::new();
+        let server = FrozenClockServer::serve(SystemClock::default().now(), |clock| async {
+            others = open(&set, &directories, clock).await;
+            others.pop().expect("the second node")
+        });
+        let headers = [("Content-Type".into(), "application/json".into())].into();
+        let hash = br#"{"type": "hash", "elements": [["f", "v", "7258118400000"]]}"#;
+        let response = send(&server.url, "POST /kv-store/v1/elements/new/", &headers, Some(hash));
+        assert_eq!(response.status, 200, "{}", text(&response.body));
 
-/// Runs some nodes of a data set, and asserts that they have exactly the features of a format.
-fn assert_runs_with_format(set: &Path, directories: &[PathBuf], format: u32) {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let stores = runtime.block_on(open(set, directories, Arc::new(SystemClock::default())));
-    eventually("all nodes agree on the enabled features", || {
-        stores.iter().all(|store| {
-            let has_expected_field_ttls = match store.check_field_ttls() {
-                Ok(()) => format >= 7,
-                Err(error) => format < 7 && matches!(error, StoreError::NotSupported(_)),
-            };
-            has_expected_field_ttls && store.supports_collections() == (format >= 5)
-        })
-    });
-
-    for store in stores {
-        runtime.block_on(store.shutdown()).expect("the store is closed");
-    }
-    for directory in directories {
-        eventually("the directory is unlocked", || identify(directory).is_ok());
-        let identity = fs::read_to_string(directory.join("IDENTITY")).expect("a file");
-        assert!(identity.starts_with(&format!("kvstore format {format}\n")), "{identity}");
+        for directory in directories {
+            let identity = fs::read_to_string(directory.join("IDENTITY")).expect("a file");
+            assert!(identity.starts_with("kvstore format 7\n"), "{identity}");
+        }
+        server.stop();
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        for store in others {
+            runtime.block_on(store.shutdown()).expect("the store is closed");
+        }
     }
 }

@@ -106,10 +106,6 @@ fn applies_through_every_node_of_a_cluster() {
         )
     };
     let servers = all.map(start);
-    eventually("the versions are known", || create(&servers[0]).starts_with("HTTP/1.1 201"));
+    eventually("the cluster accepts a token", || create(&servers[0]).starts_with("HTTP/1.1 201"));
     check_permission(&servers);
-    drop(servers);
-    // The version of a member that has not been seen since startup is unknown.
-    let servers = [0, 1].map(start);
-    eventually("the token is refused", || create(&servers[0]).contains("upgrade_incomplete"));
 }

@@ -12,20 +12,16 @@ use std::{
 
 use super::{
     changes::keys,
-    field_ttl_gate::{assert_refuses_field_ttls, expire_field},
+    old_schema::{RETURN_TO_SCHEMA_5, expire_field},
 };
 use crate::{
     server::changes::{changes, cursor},
     support::{
         backend::TestDatabase,
-        resp_client::{LISTEN, RespClient},
-        running::{DEADLINE, ServerProcess, eventually, expect_exit, put, run, text},
+        resp_client::LISTEN,
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, put},
     },
 };
-
-/// The variables that contain the paths of the earlier binaries.
-const PREVIOUS_RELEASE: &str = "KVSTORE_TEST_EARLIER_BINARY";
-const WITHOUT_FIELD_TTLS: &str = "KVSTORE_TEST_BINARY_WITHOUT_FIELD_TTLS";
 
 const WRITERS_PER_NODE: usize = 3;
 /// The minimum number of writes that each writer completes in each phase of the upgrade.
@@ -73,8 +69,8 @@ fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
-fn serve_earlier(variable: &str, url: &str) -> Command {
-    let earlier = std::env::var_os(variable).expect(variable);
+fn serve_earlier(url: &str) -> Command {
+    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY").expect("run `make test-upgrade`");
     let mut command = Command::new(earlier);
     command.env_clear().args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.args(["--database-url", url]).args(LISTEN);
@@ -83,40 +79,28 @@ fn serve_earlier(variable: &str, url: &str) -> Command {
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn earlier_nodes_can_start_until_field_ttls_are_enabled() {
-    let database = TestDatabase::create();
-    ServerProcess::start_command(serve_earlier(WITHOUT_FIELD_TTLS, &database.url)).stop();
-    let new_node = database.start_node(&LISTEN);
-    expect_exit(&database.migrate(&[]), 0);
-    assert_refuses_field_ttls(&new_node);
-
-    let earlier_node =
-        ServerProcess::start_command(serve_earlier(WITHOUT_FIELD_TTLS, &database.url));
-    assert_eq!(RespClient::connect(&earlier_node).query("HGETALL h"), "[f v]");
-    earlier_node.stop();
-
-    expect_exit(&database.migrate(&["--enable-field-ttls"]), 0);
-    eventually("the new node notices the step", || expire_field(&new_node) == "[:1]");
-    let refusal = run(serve_earlier(WITHOUT_FIELD_TTLS, &database.url), b"");
-    expect_exit(&refusal, 2);
-    assert!(text(&refusal.stderr).contains("use a newer"), "{}", text(&refusal.stderr));
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn nodes_of_the_previous_release_keep_writing_during_the_upgrade() {
-    assert_writes_succeed_and_appear_in_the_feed(PREVIOUS_RELEASE);
+    assert_writes_succeed_and_appear_in_the_feed(&TestDatabase::create());
 }
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn nodes_without_field_ttls_keep_writing_during_the_migration() {
-    assert_writes_succeed_and_appear_in_the_feed(WITHOUT_FIELD_TTLS);
+fn nodes_of_the_previous_release_keep_writing_during_the_migration_from_schema_5() {
+    let database = TestDatabase::create();
+    ServerProcess::start_command(serve_earlier(&database.url)).stop();
+    database.sql(RETURN_TO_SCHEMA_5);
+
+    let earlier_node = ServerProcess::start_command(serve_earlier(&database.url));
+    assert!(expire_field(&earlier_node).starts_with("-ERR not supported"));
+    assert_writes_succeed_and_appear_in_the_feed(&database);
+    eventually("the earlier node has field TTLs", || expire_field(&earlier_node) == "[:1]");
+
+    // Unlike after other migrations, an earlier node can still start.
+    assert_eq!(expire_field(&ServerProcess::start_command(serve_earlier(&database.url))), "[:1]");
 }
 
-fn assert_writes_succeed_and_appear_in_the_feed(binary: &str) {
-    let start_earlier = |url: &str| ServerProcess::start_command(serve_earlier(binary, url));
-    let database = TestDatabase::create();
+fn assert_writes_succeed_and_appear_in_the_feed(database: &TestDatabase) {
+    let start_earlier = |url: &str| ServerProcess::start_command(serve_earlier(url));
     // The first node creates the earlier schema. The role of the second node has no privileges on
     // the tables that the migration adds.
     let earlier_nodes =

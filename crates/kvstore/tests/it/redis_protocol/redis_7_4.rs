@@ -2,13 +2,12 @@
 //! as the reference, so the expected replies are those of Redis 8.
 
 use crate::{
-    postgres::field_ttl_gate::existing_database,
     redis_protocol::collections::nodes::{on_a_cluster, on_postgres},
     support::{
         backend::{Backend, test_each_backend},
         collections::{PAGED_LENGTH, block, succeed, wait_for_blocked},
         resp_client::{LISTEN, RespClient, SMALL_PAGES, assert_starts_with, script, start},
-        running::{ServerProcess, eventually, expect_exit},
+        running::{ServerProcess, eventually},
     },
 };
 
@@ -47,19 +46,6 @@ fn new_store_reports_7_4(backend: Backend) {
 
     assert_eq!(versions(&mut wire), VERSIONS_7_4);
     assert!(!wire.query("INFO all").contains("valkey"));
-}
-
-#[test]
-fn version_changes_on_open_connections_when_field_ttls_are_enabled() {
-    let database = existing_database();
-    let node = database.start_node(&LISTEN);
-    let mut wire = RespClient::connect(&node);
-    assert_eq!(versions(&mut wire), ["7.2.4", "7.2.4", "7.2.4", "070204"]);
-
-    expect_exit(&database.migrate(&["--enable-field-ttls"]), 0);
-    eventually("the node notices the step", || info_field(&mut wire, "redis_version") != "7.2.4");
-    assert_eq!(versions(&mut wire), VERSIONS_7_4);
-    succeed(&mut wire, "HSETEX h EX 9000 FIELDS 1 f v");
 }
 
 #[test]

@@ -15,7 +15,6 @@ use crate::database::{
         connect::{ConnectError, SchemaError, open_error},
     },
     pool::{ConnectionPool, pooled_connection::PooledConnection},
-    schema::REQUIRED_SCHEMA,
 };
 
 #[derive(PartialEq, Eq)]
@@ -88,8 +87,8 @@ async fn explain_denied_permission(config: &PostgresConfig) -> Result<(), OpenEr
 
     // A schema of another version is the more useful error to report. An unreadable version does
     // not count, because the missing privileges may be the reason why it cannot be read.
-    let usable = REQUIRED_SCHEMA..=facts.schema_supported;
-    let has_other_version = facts.schema.as_ref().is_ok_and(|found| !usable.contains(found));
+    let has_other_version =
+        facts.schema.as_ref().is_ok_and(|found| *found != facts.schema_supported);
     if has_other_version {
         return Ok(());
     }

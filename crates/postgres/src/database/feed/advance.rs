@@ -28,8 +28,8 @@ pub(super) struct LogEnd {
     pub(super) total_bytes: u64,
 }
 
-/// The time limit for one call, which must number the whole backlog of commits. A backlog can build
-/// up if only nodes of an earlier version run for several hours, because they do not number commits.
+/// The time limit for one call, which must number the whole backlog of commits. A backlog builds up
+/// if commits are not numbered for several hours.
 #[derive(Clone, Copy)]
 pub(super) enum AdvanceTimeout {
     Usual,

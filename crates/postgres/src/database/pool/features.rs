@@ -6,16 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct DatabaseFeatures {
     is_distributed: AtomicBool,
     is_feed_on: AtomicBool,
-    has_field_ttls: AtomicBool,
 }
 
 impl DatabaseFeatures {
     pub(super) const fn new() -> Self {
-        Self {
-            is_distributed: AtomicBool::new(false),
-            is_feed_on: AtomicBool::new(true),
-            has_field_ttls: AtomicBool::new(false),
-        }
+        Self { is_distributed: AtomicBool::new(false), is_feed_on: AtomicBool::new(true) }
     }
 
     /// Returns whether any connection has found that Citus has sharded the table.
@@ -37,20 +32,5 @@ impl DatabaseFeatures {
 
     pub(crate) fn record_feed_on(&self, is_on: bool) {
         self.is_feed_on.store(is_on, Ordering::Release);
-    }
-
-    /// Returns whether this node has seen that field TTLs are enabled.
-    pub(crate) fn has_field_ttls(&self) -> bool {
-        self.has_field_ttls.load(Ordering::Acquire)
-    }
-
-    /// Records that field TTLs are enabled, which cannot be undone.
-    pub(crate) fn record_field_ttls(&self) {
-        self.has_field_ttls.store(true, Ordering::Release);
-    }
-
-    /// Records the result of a new connection's check. A stale result cannot disable field TTLs.
-    pub(super) fn merge_field_ttls(&self, is_enabled: bool) {
-        self.has_field_ttls.fetch_or(is_enabled, Ordering::AcqRel);
     }
 }

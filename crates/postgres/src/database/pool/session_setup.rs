@@ -32,7 +32,7 @@ use crate::database::{
         DATABASE_STATEMENT_MS_MAX,
     },
     schema::{
-        self, SchemaGoal,
+        self,
         distribute::is_distributed,
         feed_switch::has_triggers,
         routing_marker::{check_citus_version, check_routing, stored_routing},
@@ -113,7 +113,6 @@ impl SessionSetup {
         if is_distributed {
             pool.features.record_distributed();
         }
-        detect_field_ttls(client, &schema, pool).await?;
 
         // Behind a transaction pooler, hidden rows are detected by a guard clause in each query
         // (`row_security.rs`). Citus would evaluate that clause on its workers, which lack most of
@@ -167,7 +166,7 @@ impl SessionSetup {
         }
 
         let wait = Duration::from_millis(DATABASE_START_WAIT_MS_MAX);
-        let ran = schema::ensure(client, self.migrate, SchemaGoal::Required, wait).await?;
+        let ran = schema::ensure(client, self.migrate, wait).await?;
         if ran > 0 {
             tracing::info!(migrations = ran, "the database schema was created or migrated");
         }
@@ -266,20 +265,4 @@ pub(super) async fn check_row_access(
         RowAccess::Unrestricted => Ok(RolePolicies::None),
         RowAccess::AllowedByPolicies => Ok(RolePolicies::AllowAllRows),
     }
-}
-
-/// Lets a node support field TTLs from its first request on, if they are enabled.
-async fn detect_field_ttls(
-    client: &Client,
-    schema: &SchemaQualifier,
-    pool: &PoolState,
-) -> Result<(), Error> {
-    if pool.features.has_field_ttls() {
-        return Ok(());
-    }
-
-    let sql = schema.qualify(include_str!("../sql/has_field_ttls.sql"));
-    let is_enabled = client.query_typed_one(&sql, &[]).await?.try_get(0)?;
-    pool.features.merge_field_ttls(is_enabled);
-    Ok(())
 }

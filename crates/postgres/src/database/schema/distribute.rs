@@ -13,7 +13,7 @@ use kvstore_storage::OpenError;
 use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
-    DISABLE_CHANGE_FEED, SchemaGoal, ensure,
+    DISABLE_CHANGE_FEED, ensure,
     table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
 };
 use crate::database::{
@@ -88,9 +88,7 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
     }
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
-    let migrations_run = ensure(client, MigrationPolicy::Run, SchemaGoal::Required, wait)
-        .await
-        .map_err(open_error)?;
+    let migrations_run = ensure(client, MigrationPolicy::Run, wait).await.map_err(open_error)?;
 
     // After a failure, closing the connection rolls back the transaction and releases the lock.
     begin_with_schema_lock(client, Instant::now() + wait).await.map_err(open_error)?;

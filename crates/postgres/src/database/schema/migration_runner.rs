@@ -2,7 +2,7 @@
 //! `mod.rs`.
 
 use refinery_core::{
-    AsyncMigrate, Migration, Runner, Target,
+    AsyncMigrate, Migration, Runner,
     error::Kind,
     traits::r#async::{AsyncQuery, AsyncTransaction},
 };
@@ -29,9 +29,9 @@ pub(super) fn newest_version() -> Result<i32, SchemaError> {
     Ok(runner()?.get_migrations().iter().map(Migration::version).max().unwrap_or_default())
 }
 
-/// Runs the missing migrations up to `target`, and returns their versions.
-pub(super) async fn migrate_to(client: &Client, target: Target) -> Result<Vec<i32>, SchemaError> {
-    let run = runner()?.set_target(target).run_async(&mut InTransaction(client)).await;
+/// Runs the missing migrations, and returns their number.
+pub(super) async fn run_missing(client: &Client) -> Result<usize, SchemaError> {
+    let run = runner()?.run_async(&mut InTransaction(client)).await;
     let report = run.map_err(|error| match error.kind() {
         Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {
             Some(cause) => schema_error(cause),
@@ -40,7 +40,7 @@ pub(super) async fn migrate_to(client: &Client, target: Target) -> Result<Vec<i3
         _ => SchemaError::Failed(error.to_string()),
     })?;
 
-    Ok(report.applied_migrations().iter().map(Migration::version).collect())
+    Ok(report.applied_migrations().len())
 }
 
 fn runner() -> Result<Runner, SchemaError> {

@@ -1,8 +1,5 @@
 //! Checks the version of the database schema, and decides which migrations to run. The first
 //! connection of a node and `kvstore migrate` call `ensure`.
-//!
-//! The last migration enables field TTLs (`field_ttls.rs`). It runs only for a new store or on
-//! request, because nodes of earlier versions may still be using an existing store.
 
 mod change;
 pub(super) mod distribute;
@@ -14,12 +11,11 @@ pub(super) mod table_lock;
 use std::time::Duration;
 
 use kvstore_storage::OpenError;
-use refinery_core::Target;
 use tokio_postgres::{Client, error::SqlState};
 
 use self::{
     change::change_schema,
-    migration_runner::{CHANGE_FEED, PUBLICATIONS, migrate_to, newest_version},
+    migration_runner::{CHANGE_FEED, PUBLICATIONS, newest_version, run_missing},
     routing_marker::MARKER_NAME,
 };
 use super::{
@@ -33,9 +29,6 @@ use super::{
     statements::{qualifier::SchemaQualifier, row_security::RowAccess},
 };
 
-/// The oldest schema version on which a node can run. It lacks only field TTLs.
-pub const REQUIRED_SCHEMA: i32 = 5;
-
 /// PostgreSQL 13 added the 64-bit transaction IDs that the change feed needs.
 const SERVER_VERSION_MIN: i32 = 130_000;
 
@@ -45,13 +38,6 @@ const SERVER_VERSION_MIN: i32 = 130_000;
 pub(super) const DISABLE_CHANGE_FEED: &str = "SELECT pg_advisory_xact_lock(1802920804, \
     'kv_commits'::regclass::oid::int); DROP TRIGGER IF EXISTS kv_inserted ON kv; DROP TRIGGER IF \
     EXISTS kv_updated ON kv; TRUNCATE kv_changes, kv_commits";
-
-/// Whether to enable field TTLs in an existing store. A new store always gets them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SchemaGoal {
-    Required,
-    WithFieldTtls,
-}
 
 pub(super) fn supported_version() -> i32 {
     newest_version().unwrap_or_default()
@@ -70,7 +56,7 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
 }
 
 /// Connects and migrates the schema. Returns the number of migrations that ran.
-pub(crate) async fn migrate(config: PostgresConfig, goal: SchemaGoal) -> Result<usize, OpenError> {
+pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
@@ -78,7 +64,7 @@ pub(crate) async fn migrate(config: PostgresConfig, goal: SchemaGoal) -> Result<
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let ran = match RowAccess::check(&client, &SchemaQualifier::default()).await {
         Ok(RowAccess::Hidden(causes)) => Err(SchemaError::HiddenRows(causes)),
-        Ok(_) => ensure(&client, MigrationPolicy::Run, goal, wait).await,
+        Ok(_) => ensure(&client, MigrationPolicy::Run, wait).await,
         Err(error) => Err(schema_error(&error)),
     };
 
@@ -86,27 +72,21 @@ pub(crate) async fn migrate(config: PostgresConfig, goal: SchemaGoal) -> Result<
     ran.map_err(open_error)
 }
 
-/// Ensures that the schema has reached `goal`, and returns the number of migrations that ran.
+/// Ensures that the schema is up to date, and returns the number of migrations that ran.
 /// Waits for about `wait` for other sessions that are migrating or using the tables.
 pub(super) async fn ensure(
     client: &Client,
     migrate: MigrationPolicy,
-    goal: SchemaGoal,
     wait: Duration,
 ) -> Result<usize, SchemaError> {
     let supported = newest_version()?;
-    let needed = match goal {
-        SchemaGoal::Required => REQUIRED_SCHEMA,
-        SchemaGoal::WithFieldTtls => supported,
-    };
-
     let found = current_version(client).await?;
     if found > supported {
         return Err(SchemaError::Newer { found, supported });
     }
 
     // The functions can be missing from a recent schema, because `pg_dump -t` omits them.
-    let is_recent = found >= needed;
+    let is_recent = found == supported;
     if is_recent && has_functions(client).await? {
         return Ok(0);
     }
@@ -115,12 +95,12 @@ pub(super) async fn ensure(
         return Err(if is_recent {
             SchemaError::MissingFunctions
         } else {
-            SchemaError::Older { found, needed }
+            SchemaError::Older { found, needed: supported }
         });
     }
 
     check_server_version(client).await?;
-    change_schema(client, wait, || run_migrations(client, goal)).await
+    change_schema(client, wait, || run_migrations(client)).await
 }
 
 async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
@@ -135,24 +115,15 @@ async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
     ))
 }
 
-async fn run_migrations(client: &Client, goal: SchemaGoal) -> Result<usize, SchemaError> {
-    let mut applied = migrate_to(client, Target::Version(REQUIRED_SCHEMA)).await?;
-
-    // The store is new if this transaction has applied the first migration. The version that was
-    // read before the lock cannot tell this, because a node of an earlier version may have created
-    // the tables since.
-    let is_new_store = applied.contains(&1);
-    if is_new_store || goal == SchemaGoal::WithFieldTtls {
-        applied.extend(migrate_to(client, Target::Latest).await?);
-    }
-
+async fn run_migrations(client: &Client) -> Result<usize, SchemaError> {
+    let applied = run_missing(client).await?;
     if has_functions(client).await? {
-        return Ok(applied.len());
+        return Ok(applied);
     }
 
     recreate_functions(client).await?;
     // The repair counts as a migration, so that the caller does not report an unchanged schema.
-    Ok(applied.len().max(1))
+    Ok(applied.max(1))
 }
 
 /// A dump of selected tables omits the functions and therefore loses the triggers. This repeats the

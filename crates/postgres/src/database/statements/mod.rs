@@ -101,7 +101,6 @@ statements! {
     announce_clients, has_other_clients,
 
     // Optional features
-    has_field_ttls,
 }
 
 impl Statements {

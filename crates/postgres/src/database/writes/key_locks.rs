@@ -12,8 +12,7 @@
 //! Every holder also shares the lock with the number 0. A snapshot tests that one lock, and only
 //! lists the others in `pg_locks` if it is taken.
 //!
-//! No write depends on these locks for its correctness. A lock can therefore simply time out, and
-//! nodes of version 0.1.0 can ignore it.
+//! No write depends on these locks for its correctness. A lock can therefore simply time out.
 
 use std::{
     collections::{HashMap, HashSet},

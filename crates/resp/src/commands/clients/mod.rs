@@ -17,7 +17,7 @@ use crate::{
         subcommands::Subcommands,
     },
     limits::CLIENT_NAME_BYTES_MAX,
-    node::{client::ReplyMode, redis_version::RedisVersion},
+    node::{REDIS_VERSION, client::ReplyMode},
     protocol::{
         numbers::integer,
         reply::{Reply, RespVersion},
@@ -112,7 +112,7 @@ pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
     Ok(Reply::map([
         ("server", Reply::bulk("redis")),
-        ("version", Reply::bulk(RedisVersion::of(&context.node.service).as_str())),
+        ("version", Reply::bulk(REDIS_VERSION)),
         ("proto", Reply::Integer(version as i64)),
         ("id", Reply::Integer(context.client.id.cast_signed())),
         ("mode", Reply::bulk("standalone")),

@@ -144,8 +144,6 @@ fn interrupt(
     let is_kill = interruption == Interruption::Kill;
     check_reach(context, filter, if is_kill { "CLIENT KILL" } else { "CLIENT UNBLOCK" })?;
 
-    // A node of an earlier version would ignore the age and interrupt all of its clients. A filter
-    // with an age therefore has its own kind of message, which such a node declines.
     let kind = match filter.age_seconds_min {
         Some(_) => peer_message::INTERRUPT_CLIENTS_BY_AGE,
         None => peer_message::INTERRUPT_CLIENTS,

@@ -291,7 +291,6 @@ impl OpenHash {
         let is_too_long = was_stored_large && self.document.len() > HASH_CONVERTED_FIELDS_MAX;
         if is_too_long
             || !view.can_afford(self.document.len(), self.stored_bytes)
-            || !view.supports_collections()
             || !self.document.has_only_strings()
         {
             return Ok(None);

@@ -28,8 +28,7 @@ use crate::{
 };
 
 const FORMAT: u8 = 1;
-// The layouts of a request. Earlier versions know only the first three, which all contain one
-// `operations` block.
+// The layouts of a request. The first three contain one `operations` block.
 /// Separate commands, with an empty list of watched keys.
 const COMMANDS: u8 = 0;
 /// The commands of one `MULTI` block, with the keys that the client has watched.
@@ -73,9 +72,8 @@ pub(crate) fn encode_plan(
         put_operations(&mut out, &plan.operations);
     }
 
-    // An earlier version may neither send nor read the remaining fields. The flag is clear if the
-    // transaction has already conflicted on the follower, which lets the leader run commands that
-    // it would otherwise decline, such as `PUBLISH`.
+    // The flag is clear if the transaction has already conflicted on the follower, which lets the
+    // leader run commands that it would otherwise decline, such as `PUBLISH`.
     let is_first_attempt = plan.origin == CommandOrigin::Follower;
     out.push(is_first_attempt.into());
     if let Some(deadline) = plan.deadline {
@@ -97,18 +95,14 @@ impl ForwardedPlan {
             _ => take_operations(body, layout, rest)?,
         };
 
-        // An earlier version may omit the remaining fields.
-        let first_attempt_flag = rest.take_u8().ok();
-        let time_left = rest.take_varint().ok().map(Duration::from_millis);
-        let origin = match first_attempt_flag {
-            Some(1) => CommandOrigin::Follower,
-            _ => CommandOrigin::FollowerAfterConflict,
+        let origin = match rest.take_u8()? {
+            0 => CommandOrigin::FollowerAfterConflict,
+            _ => CommandOrigin::Follower,
         };
-        // A follower that omits the flag also expects the results of all operations.
-        let accepts_partial_results = first_attempt_flag.is_some();
+        let time_left = rest.take_varint().ok().map(Duration::from_millis);
 
         let plan = TransactionPlan {
-            may_end_early: operations.len() > 1 && accepts_partial_results,
+            may_end_early: operations.len() > 1,
             deadline: time_left.and_then(|time| Instant::now().checked_add(time)),
             is_removal_batch: layout == REMOVAL_BATCH,
             origin,
@@ -184,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_gets_the_rest_of_the_deadline_unless_the_follower_is_older() {
+    fn leader_gets_the_rest_of_the_deadline_if_there_is_one() {
         let (_, spec) = COMMAND_TABLE.find(b"incr").unwrap();
         let call = CommandCall { spec, arguments: [Bytes::from("n")].into_iter().collect() };
         let operations = Operations::new(vec![Operation::Command(call); 2]);
@@ -201,15 +195,13 @@ mod tests {
             )
         };
         let decode = |body: &Bytes| ForwardedPlan::decode(body).unwrap().plan;
-        let (older, hour) = (encode(None), Duration::from_secs(3_600));
-        let current = encode(Some(Instant::now() + hour));
-        assert!(current.starts_with(&older), "a release may only append fields");
-        assert_eq!(decode(&older).deadline, None);
-        let left = decode(&current).deadline.unwrap() - Instant::now();
+        let (unlimited, hour) = (encode(None), Duration::from_secs(3_600));
+        let limited = encode(Some(Instant::now() + hour));
+        assert_eq!(decode(&unlimited).deadline, None);
+        let left = decode(&limited).deadline.unwrap() - Instant::now();
         assert!((hour / 2..=hour).contains(&left), "{left:?}");
-        for body in [&older, &current] {
+        for body in [&unlimited, &limited] {
             assert_eq!((decode(body).origin, decode(body).may_end_early), (plan.origin, true));
         }
-        assert!(!decode(&older.slice(..older.len() - 1)).may_end_early);
     }
 }

@@ -10,7 +10,6 @@
 //! takes no indexes.
 
 use bytes::Bytes;
-use kvstore_service::RejectionReason;
 use kvstore_types::{DecodeError, Receipt, encoding::Reader as _};
 
 use crate::{
@@ -74,7 +73,7 @@ impl TransactionOutcome {
         let mut done = match rest.take_u8()? {
             SCRIPT_MISSING => return Ok(Self::NotApplied(Obstacle::ScriptMissing)),
             CONFLICT => return Ok(Self::NotApplied(Obstacle::Conflict)),
-            FAILED => return take_failure(rest),
+            FAILED => return Ok(with_details(take_error(rest)?, rest)?.into()),
             COMMITTED => take_results(body, rest)?,
             _ => return Err(INVALID),
         };
@@ -127,32 +126,25 @@ fn take_results(body: &Bytes, rest: &mut &[u8]) -> Result<CommandResults, Decode
 
     // The details follow the last result, so the errors can only be completed in a second pass.
     let mut done = CommandResults::default();
-    done.results.extend(
-        results.into_iter().map(|result| result.map_err(|error| with_details(error, rest))),
-    );
-    Ok(done)
-}
-
-fn take_failure(rest: &mut &[u8]) -> Result<TransactionOutcome, DecodeError> {
-    use RejectionReason::{NoLeader, ShuttingDown};
-    let error = with_details(take_error(rest)?, rest);
-
-    // A leader of an earlier version reports these instead of declining the request.
-    if error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown)) {
-        return Ok(TransactionOutcome::NotApplied(Obstacle::NeedsOrigin));
+    for result in results {
+        done.results.push(match result {
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(with_details(error, rest)?),
+        });
     }
-    Ok(error.into())
+    Ok(done)
 }
 
 #[cfg(test)]
 mod tests {
+    use kvstore_service::RejectionReason;
+
     use super::{TransactionOutcome::*, *};
     use crate::error::CommandError;
 
-    /// Sends an error as the only result, without this many bytes at the end.
-    fn forward(error: CommandError, omitted: usize) -> CommandError {
-        let mut body = Committed(CommandResults::one(Err(error))).encode().unwrap();
-        body.truncate(body.len() - omitted);
+    /// Sends an error as the only result.
+    fn forward(error: CommandError) -> CommandError {
+        let body = Committed(CommandResults::one(Err(error))).encode().unwrap();
         let Ok(Committed(mut done)) = TransactionOutcome::decode(&body.into(), false) else {
             panic!("the response should have results")
         };
@@ -160,13 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn rejection_keeps_its_reason_whichever_version_the_leader_runs() {
+    fn rejection_keeps_its_reason() {
         for &reason in RejectionReason::ALL {
-            for omitted in [0, 2 + reason.code().len()] {
-                assert_eq!(forward(reason.into(), omitted).reason(), Some(reason));
-            }
+            assert_eq!(forward(reason.into()).reason(), Some(reason));
             let imitation = CommandError::from(reason).into_text().into();
-            assert!(matches!(forward(imitation, 0), CommandError::Text(_)), "{reason:?}");
+            assert!(matches!(forward(imitation), CommandError::Text(_)), "{reason:?}");
         }
     }
 

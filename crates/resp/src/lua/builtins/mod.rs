@@ -22,7 +22,10 @@ use super::{
     interpreter::{command_function, require_thread_function, sha1_function},
     script_log::log_function,
 };
-use crate::{limits::TABLE_DEPTH_MAX, node::redis_version::RedisVersion};
+use crate::{
+    limits::TABLE_DEPTH_MAX,
+    node::{REDIS_VERSION, REDIS_VERSION_NUMBER},
+};
 
 /// The globals whose fast calls give the results of Redis in a bounded time. Job queue scripts call
 /// them so often that this more than pays for the replacements.
@@ -47,11 +50,7 @@ static BYTECODE: LazyLock<[Vec<u8>; 7]> = LazyLock::new(|| {
 });
 
 /// Returns the environment of all scripts, the runner of scripts and the runner of functions.
-pub(super) fn install(
-    lua: &Lua,
-    version: RedisVersion,
-    quota: &SharedQuota,
-) -> mlua::Result<(Table, Function, Function)> {
+pub(super) fn install(lua: &Lua, quota: &SharedQuota) -> mlua::Result<(Table, Function, Function)> {
     let [arguments, string, table, math, structs, cjson, environment] = &*BYTECODE;
     let chunks = ChunkRunner::new(lua)?;
     // This holds what a script can change in the libraries. The runner resets it for each script.
@@ -77,7 +76,7 @@ pub(super) fn install(
         unpack_function(lua, Rc::clone(quota))?,
     );
     let inputs =
-        (to_position, running, structs, cjson, version.as_str(), version.as_number(), natives);
+        (to_position, running, structs, cjson, REDIS_VERSION, REDIS_VERSION_NUMBER, natives);
     let (environment, script_runner, function_runner): (Table, _, _) =
         chunks.run(environment, inputs)?;
 

@@ -1,6 +1,6 @@
 //! Recognizes the writes that Celery, Sidekiq and BullMQ workers need on a full disk.
 //!
-//! This file exists only because released versions keep these workers running without a special
+//! `docs/reference/disk-space.md` promises that these workers keep running without a special
 //! token. **No library is added here**, and no other file knows about one. A retry and an enqueue
 //! are the same command on the same key, so these rules guess from the data, and they can be wrong
 //! in both directions. The `reserve` permission is the general solution.

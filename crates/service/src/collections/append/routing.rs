@@ -41,8 +41,7 @@ impl Session<'_> {
         }
 
         // A forwarded request does not include its caller, so the variant tells the leader about
-        // the `reserve` permission. Consumer groups have their own variant so that an older leader,
-        // which would ignore them, declines the request.
+        // the `reserve` permission.
         let variant = if self.caller.may_use_reserve(key.as_str()) {
             CollectionRequest::AppendWithReserve
         } else if append.groups.is_empty() {
@@ -113,8 +112,7 @@ const BYTES_PER_STEP: usize = 64;
 enum CollectionRequest {
     /// Responds with an `AppendOutcome`.
     Append(AppendStep),
-    /// The same, for an append with a stream's consumer groups. An earlier version would ignore the
-    /// groups in an `Append`, but declines this unknown variant.
+    /// The same, for an append with a stream's consumer groups.
     AppendWithGroups(AppendStep),
     /// The same, for a caller with the `reserve` permission.
     AppendWithReserve(AppendStep),

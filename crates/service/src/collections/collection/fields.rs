@@ -48,12 +48,11 @@ impl Collection {
         value: &[u8],
         ttl: FieldTtl,
     ) -> Result<bool, ViewError> {
-        if let FieldTtl::Until(deadline) = ttl {
-            view.check_field_ttls()?;
-            if deadline.has_passed(view.now()) {
-                let existed = self.remove_field(view, field)?;
-                return Ok(!existed);
-            }
+        if let FieldTtl::Until(deadline) = ttl
+            && deadline.has_passed(view.now())
+        {
+            let existed = self.remove_field(view, field)?;
+            return Ok(!existed);
         }
 
         let mut element = Element::packed(UNASSIGNED_SORT_KEY, &[field, value]);
@@ -103,7 +102,6 @@ impl Collection {
             FieldTtl::Keep => return Ok(()),
             FieldTtl::Persist => None,
             FieldTtl::Until(deadline) => {
-                view.check_field_ttls()?;
                 if deadline.has_passed(view.now()) {
                     return self.remove_field(view, field).map(drop);
                 }

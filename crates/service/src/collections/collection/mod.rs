@@ -270,9 +270,6 @@ impl Collection {
         if self.is_empty() && self.elements.kind() != CollectionKind::Stream {
             return Ok(SavedForm::Nothing);
         }
-        if !self.exists && !view.supports_collections() {
-            return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
-        }
 
         if self.uses_field_ttls() {
             if self.expiry().has_only_deletable_fields(view)? {

@@ -37,8 +37,7 @@ impl Collection {
     }
 
     /// Returns the counters of a stream. They are stored only once the stream has had a group, so
-    /// that earlier versions can read any other stream. They therefore ignore the entries that
-    /// were removed before then.
+    /// they ignore the entries that were removed before then.
     #[must_use]
     pub fn counters(&self) -> StreamCounters {
         self.groups.counters(self.len())

@@ -5,7 +5,7 @@
 const POSITION_BITS: u32 = 45;
 
 /// Cursors range from this number to twice this number. Any other cursor starts the scan, because it
-/// comes from Redis or from an earlier version.
+/// comes from another server, such as Redis.
 const FIRST_CURSOR: u64 = 1 << POSITION_BITS;
 
 /// The cursor that starts a scan.

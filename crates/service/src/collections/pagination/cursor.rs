@@ -7,7 +7,7 @@
 //! - `KEY-TAG` is for a set or hash whose elements are stored in a tree. Its sort keys are unique
 //!   insertion counters, so all counts above 0 are equivalent. The count is therefore free to hold
 //!   a *tag* that identifies the tree, because another tree has other sort keys for the same
-//!   members. Nodes of earlier versions accept a tag, and their own cursors have a count of 1.
+//!   members.
 //! - `sCURSOR-TAG` is for a hash with field TTLs. A change of a field's TTL changes its sort key,
 //!   so the hash is read in the order of a scan (`paged/scan.rs`), in which no field moves.
 //! - `@N` starts at position N, and continues by position.

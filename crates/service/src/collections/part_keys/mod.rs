@@ -14,7 +14,7 @@
 //! - `nHASH` for the [original name](crate::redis::long_names) of a shortened key.
 //!
 //! `ID` and `HASH` have 32 hexadecimal digits, `TIME` has 12, and `N` has as many as it needs. The
-//! prefix is specific enough that no key from an earlier version has it by accident.
+//! prefix is specific enough that no key of a user has it by accident.
 
 mod hex;
 

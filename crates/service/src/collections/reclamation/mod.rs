@@ -102,7 +102,7 @@ impl Service {
 
         loop {
             self.wait_for_next_round(has_found_fields).await;
-            if !self.store.may_collect_garbage() || !self.store.supports_field_ttls() {
+            if !self.store.may_collect_garbage() {
                 job_health::clear(JOB);
                 gauge!(DELAY).set(0);
                 progress = ReclaimProgress::new();

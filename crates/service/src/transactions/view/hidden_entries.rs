@@ -97,7 +97,7 @@ impl TransactionView {
         self.long_names
             .values()
             .filter(|name| self.pending_value(&name.key).is_some())
-            .filter_map(|name| name.to_item(&**self.reader.store()))
+            .map(LongName::to_item)
             .collect()
     }
 }

@@ -36,22 +36,6 @@ impl TransactionView {
         &self.collections
     }
 
-    /// Returns whether collections may be created. They may not while any node runs an older
-    /// version that would expose or delete their parts.
-    #[must_use]
-    pub fn supports_collections(&self) -> bool {
-        self.reader.store().supports_collections()
-    }
-
-    /// Checks that field TTLs and functions are enabled. They are not while any node may run an
-    /// older version.
-    ///
-    /// # Errors
-    /// Fails with a message that says how to enable them.
-    pub fn check_field_ttls(&self) -> Result<(), ViewError> {
-        Ok(self.reader.store().check_field_ttls().map_err(ServiceError::from)?)
-    }
-
     /// Returns whether the transaction can do optional work that writes this many entries and
     /// bytes, and still leave enough of its limits and of the memory budget for its other work.
     #[must_use]

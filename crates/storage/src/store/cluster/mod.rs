@@ -37,8 +37,7 @@ pub trait ClusterNode: Send + Sync {
     /// was not applied, unless `is_abandoned` returns `true` by then.
     ///
     /// Returns `None` if nothing was applied, in which case the caller must handle the request
-    /// itself. That happens if this node is the leader, or if the leader runs an older version or
-    /// declines the request.
+    /// itself. That happens if this node is the leader, or if the leader declines the request.
     ///
     /// # Errors
     /// See [`Store::write`](crate::Store::write).
@@ -62,14 +61,6 @@ pub trait ClusterNode: Send + Sync {
 
     /// Makes the batches that other cluster nodes forward to this one pass through `gate`.
     fn set_write_gate(&self, gate: Arc<dyn WriteGate>);
-
-    /// Returns whether collections, such as lists and sets, may be created. A large collection is
-    /// stored in internal entries that older versions would expose or delete, so every node must
-    /// run a version that supports collections. This is cheap.
-    fn supports_collections(&self) -> bool;
-
-    /// Returns whether every cluster member is known to honor the `reserve` permission.
-    async fn supports_reserve(&self) -> bool;
 
     /// Returns whether this node should now delete the internal entries of collections whose keys
     /// are missing or have expired. That is not the case on a follower.

@@ -15,9 +15,8 @@ use crate::{
     data_dir::{
         TokenPolicy,
         data_directory::DataDirectory,
-        format::{DataFeature, allow_feature},
         format_1_mark,
-        open_errors::{file_error, startup_error, unusable},
+        open_errors::{startup_error, unusable},
     },
     engine::durable::database::{DatabaseGeneration, EngineContext},
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
@@ -46,9 +45,6 @@ pub(super) fn start_standalone<T: StorageEngine>(
     // `mark_opened` deletes leftovers from crashes, so it runs only once the data is known to be
     // intact.
     directory.mark_opened().map_err(|error| unusable(root, &error))?;
-    // Raise the directory's format number, so that versions without field TTLs reject it.
-    allow_feature(root, directory.owner(), DataFeature::FieldTtls)
-        .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
 
     let applied = database.applied.position_with_record();
     let losses = PossibleLosses {

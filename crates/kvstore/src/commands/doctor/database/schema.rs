@@ -1,6 +1,6 @@
 //! Checks that this version of kvstore can run on the schema in the database.
 
-use kvstore_postgres::{DatabaseFacts, REQUIRED_SCHEMA};
+use kvstore_postgres::DatabaseFacts;
 
 use crate::{commands::doctor::diagnosis::Diagnosis, settings::MigrateSetting};
 
@@ -10,9 +10,8 @@ const NO_SCHEMA: i32 = 0;
 /// The schema version that added the functions of the change feed.
 const FIRST_SCHEMA_WITH_FUNCTIONS: i32 = 4;
 
-/// Checks the database's schema version. A node runs on every version from `REQUIRED_SCHEMA` up to
-/// `schema_supported`, which is the newest version that this program knows. An older schema must be
-/// migrated first.
+/// Checks the database's schema version. A node runs only on `schema_supported`, so an older
+/// schema must be migrated first.
 pub(super) fn diagnose_tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
     let found = match &facts.schema {
         Ok(found) => *found,
@@ -37,18 +36,11 @@ pub(super) fn diagnose_tables(facts: &DatabaseFacts, migrate: MigrateSetting) ->
         let detail = format!("found schema {found}, but this version supports up to {supported}");
         return Diagnosis::problem(TABLES, detail, "use a newer kvstore");
     }
-    if found >= REQUIRED_SCHEMA {
-        let detail = format!(
-            "schema {found} has no field TTLs; to enable them, upgrade every node and run \
-             `kvstore migrate --enable-field-ttls`"
-        );
-        return Diagnosis::ok(TABLES, detail);
-    }
 
     let detail = if found == NO_SCHEMA {
         "the tables do not exist yet".to_owned()
     } else {
-        format!("found schema {found}, but this version needs {REQUIRED_SCHEMA}")
+        format!("found schema {found}, but this version needs {supported}")
     };
     pending_migration(detail, facts, migrate)
 }

@@ -118,18 +118,12 @@ fn switch_needs_stopped_nodes_and_nodes_need_the_right_setting() {
 
 #[test]
 #[ignore = "needs Citus"]
-fn switch_leaves_field_ttls_to_their_own_step() {
+fn routed_store_with_schema_5_is_migrated() {
     let mut deployment = Deployment::start(COORDINATOR);
-    deployment.sql(
-        "DELETE FROM refinery_schema_history WHERE version = 6; \
-         DELETE FROM kv_meta WHERE name = 'field_ttls'",
-    );
     deployment.switch_to(WORKERS);
-    deployment.switch_to(COORDINATOR);
-    assert_eq!(deployment.sql(SCHEMA_VERSION), "5");
+    deployment.sql(crate::postgres::old_schema::RETURN_TO_SCHEMA_5);
 
-    deployment.switch_to(WORKERS);
-    deployment.command(&["migrate", "--enable-field-ttls"], 0);
+    deployment.command(&["migrate"], 0);
     let node = deployment.serve(&[]);
     succeed(&mut RespClient::connect(&node), "HSET hash field 1; HEXPIRE hash 900 FIELDS 1 field");
     node.stop();

@@ -39,14 +39,13 @@ impl TtlChange {
     }
 }
 
-/// Checks that field TTLs are enabled, and returns the key's name and the parsed arguments after
-/// it. As in Redis, a key of the wrong type takes precedence over an error in those arguments.
+/// Returns the key's name and the parsed arguments after it. As in Redis, a key of the wrong type
+/// takes precedence over an error in those arguments.
 pub(super) fn parse_call<'a, T>(
     context: &mut CommandContext<'_>,
     arguments: &'a [Bytes],
     parse_rest: impl FnOnce(&CommandContext<'_>, &'a [Bytes]) -> Result<T, CommandError>,
 ) -> Result<(&'a Bytes, T), CommandError> {
-    context.view.check_field_ttls()?;
     let ([name], rest) = split(arguments)?;
 
     let parsed = parse_rest(context, rest);

@@ -28,7 +28,6 @@ use crate::{
 
 pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     // Unlike the other commands, this one checks its arguments before the key's type.
-    context.view.check_field_ttls()?;
     let ([name], rest) = split(arguments)?;
     let AccessArguments { change, condition, fields: added } =
         AccessArguments::parse(context, FieldAccess::Set, rest)?;

@@ -29,7 +29,6 @@ fn call(
     allowed: ScriptAccess,
     arguments: &[Bytes],
 ) -> CommandResult {
-    context.view.check_field_ttls()?;
     check_permission(context)?;
 
     let ([name, count], rest) = split(arguments)?;

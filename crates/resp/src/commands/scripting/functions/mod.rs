@@ -32,7 +32,6 @@ pub(crate) const FUNCTION: Subcommands = Subcommands {
 };
 
 pub(crate) fn function(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    context.view.check_field_ttls()?;
     // An administrator manages libraries even without access to any key.
     if !context.view.caller().has(Permission::Admin) {
         check_permission(context)?;

@@ -18,10 +18,10 @@ use crate::{
     error::CommandError,
     handler::command::{CommandContext, CommandResult},
     node::{
+        REDIS_VERSION,
         channels::SubscriptionKind,
         keyspace::KeyCount,
         metrics::{INPUT_LIMIT_DISCONNECTS, OUTPUT_LIMIT_DISCONNECTS, RECEIVED_BYTES, SENT_BYTES},
-        redis_version::RedisVersion,
         state::RespNode,
         tracking::table::TrackingCounts,
         traffic_rates::Traffic,
@@ -110,7 +110,7 @@ fn server_section(node: &RespNode, now: Timestamp) -> String {
         "redis_version:{}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\n\
          arch_bits:{}\nprocess_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\n\
          uptime_in_days:{}\nserver_time_usec:{}\nlistener0:name=tcp,bind={},port={}\n",
-        RedisVersion::of(&node.service).as_str(),
+        REDIS_VERSION,
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),

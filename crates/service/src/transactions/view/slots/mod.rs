@@ -368,8 +368,7 @@ impl KeySlot {
                     Some(_) => validated_value(bytes, media_type),
                 };
 
-                // An update keeps the expiry without sending it as an absolute time, which a leader
-                // of an earlier version could not decode.
+                // An update keeps the stored expiry, so the batch need not repeat it.
                 let current_ttl = header.and_then(|header| header.expires_at).map(Ttl::until);
                 let is_header_checked = self.dependency == ReadDependency::Revision;
                 let keeps_expiry = ttl.is_some() && ttl == current_ttl;

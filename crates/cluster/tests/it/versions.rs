@@ -1,11 +1,9 @@
-//! Tests that a new cluster enables collections and field TTLs immediately, keeps them enabled after
-//! a restart, and rejects older nodes. The tests `compat::cluster` and `cluster::upgrade` of the
-//! binary cover upgrades.
+//! Tests the data format and the first requests of a new cluster, and that it rejects nodes with an
+//! older protocol. The tests `compat::cluster` and `cluster::upgrade` of the binary cover upgrades.
 
 use std::{fs, io, sync::Arc};
 
 use kvstore_cluster::PeerConnector;
-use kvstore_storage::RejectionReason;
 use kvstore_testkit::until;
 use kvstore_types::{Header, Key, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,15 +16,13 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_supports_all_features_when_ready_and_after_a_restart() {
+async fn new_cluster_has_the_current_format_and_accepts_a_restore() {
     let mut harness = ClusterHarness::empty();
     for node in 0..3 {
         harness.start(node).await;
     }
     for node in 0..3 {
         harness.read(node, "none").await;
-        assert!(harness.node(node).supports_collections(), "node {node}");
-        assert!(harness.node(node).supports_field_ttls(), "node {node}");
         assert_eq!(harness.node(node).applied_revision(), Revision(0));
         let identity = fs::read_to_string(harness.data(node).join("IDENTITY")).expect("a file");
         assert!(identity.starts_with("kvstore format 7\n"), "{identity}");
@@ -51,16 +47,10 @@ async fn new_cluster_supports_all_features_when_ready_and_after_a_restart() {
             || harness.read(0, "k").await.is_some()
     })
     .await;
-    for node in 0..3 {
-        harness.stop(node).await;
-    }
-    harness.start(0).await;
-    assert!(harness.node(0).supports_collections());
-    assert!(harness.node(0).supports_field_ttls());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_serves_with_all_features_although_a_node_left_during_the_bootstrap() {
+async fn new_cluster_serves_although_a_node_left_during_the_bootstrap() {
     let mut harness = ClusterHarness::empty();
     let mut nodes = Vec::new();
     for node in 0..3 {
@@ -87,8 +77,6 @@ async fn new_cluster_serves_with_all_features_although_a_node_left_during_the_bo
     }
     until("there is a leader", async || harness.cluster(first).leader().is_some()).await;
     harness.node(first).write(put("k", "v")).await.expect("the first write needs no retry");
-    assert!(harness.node(first).supports_collections());
-    assert!(harness.node(first).supports_field_ttls());
 }
 
 /// Connects to the first node with a handshake that ends in `version`, and waits for a keepalive.
@@ -107,21 +95,15 @@ async fn connect_as(connect: &PeerConnector, version: &[u8; 8]) -> io::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_node_can_connect_only_until_features_are_enabled() {
-    const OLDER: &[u8; 8] = b"anything";
+async fn only_a_node_with_the_current_or_a_later_protocol_can_connect() {
     let (mut harness, mut connect) = (ClusterHarness::empty(), None);
     harness.start_with(0, |launch| connect = Some(Arc::clone(&launch.membership.connect))).await;
     let connect = connect.expect("a connector");
-    until("an older node connects", async || connect_as(&connect, OLDER).await.is_ok()).await;
-    assert!(!harness.node(0).supports_collections());
-    let error = harness.node(0).check_field_ttls().expect_err("there is no cluster yet");
-    assert_eq!(error.rejection_reason(), Some(RejectionReason::NoLeader));
 
-    harness.start(1).await;
-    harness.start(2).await;
-    until("field TTLs are enabled", async || harness.node(0).supports_field_ttls()).await;
-    for version in [OLDER, b"version\x04", b"version\x06"] {
+    for version in [b"version\x07", b"version\x08"] {
+        until("the node connects", async || connect_as(&connect, version).await.is_ok()).await;
+    }
+    for version in [b"anything", b"version\x04", b"version\x06"] {
         assert!(connect_as(&connect, version).await.is_err(), "{version:?}");
     }
-    until("a new node connects", async || connect_as(&connect, b"version\x07").await.is_ok()).await;
 }

@@ -1,1 +1,0 @@
-SELECT EXISTS (SELECT 1 FROM kv_meta WHERE name = 'field_ttls')
