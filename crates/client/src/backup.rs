@@ -34,13 +34,4 @@ impl BackupStream {
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         self.response.chunk().await.map_err(|error| self.client.transport_error(&error))
     }
-
-    /// The former name of [`Self::next_chunk`].
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    #[deprecated(note = "renamed to `next_chunk`")]
-    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ClientError> {
-        self.next_chunk().await
-    }
 }

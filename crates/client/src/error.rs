@@ -142,10 +142,12 @@ pub struct Problem {
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// A human-readable explanation of what went wrong and what to do. If the server sent a reason
-    /// code, the explanation ends with it.
+    /// A human-readable explanation of what went wrong and what to do.
     #[serde(default)]
     pub detail: String,
+    /// The reason code of a response with status 429, 503, 504 or 507, such as `no_leader`.
+    #[serde(default)]
+    pub reason: Option<String>,
     /// The individual validation errors, each with its location in the request.
     #[serde(default)]
     pub errors: Vec<ValidationError>,
@@ -177,7 +179,12 @@ const ERRORS_SHOWN: usize = 5;
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let message = if self.detail.is_empty() { &self.title } else { &self.detail };
-        write!(f, "{message} (HTTP {}", self.status)?;
+        f.write_str(message)?;
+        if let Some(reason) = &self.reason {
+            write!(f, " The reason code is {reason}.")?;
+        }
+
+        write!(f, " (HTTP {}", self.status)?;
         if let Some(id) = &self.request_id {
             write!(f, ", request {id}")?;
         }

@@ -81,23 +81,3 @@ pub use retries::{Backoff, Retries};
 pub use slow_log::{SlowLog, SlowLogEntry};
 pub use tokens::{Access, Grant, NewToken, Token};
 pub use usage::{FolderUsage, KeyUsage, UsagePage, UsageTotals};
-
-/// The former name of [`BatchResponse`].
-#[deprecated(note = "renamed to `BatchResponse`")]
-pub type BatchAnswer = BatchResponse;
-
-/// The former name of [`ValidationError`].
-#[deprecated(note = "renamed to `ValidationError`")]
-pub type Fault = ValidationError;
-
-/// The former name of [`PatchResponse`].
-#[deprecated(note = "renamed to `PatchResponse`")]
-pub type PatchAnswer = PatchResponse;
-
-/// The former name of [`PutResponse`].
-#[deprecated(note = "renamed to `PutResponse`")]
-pub type PutAnswer = PutResponse;
-
-/// The former name of [`RestoreResponse`].
-#[deprecated(note = "renamed to `RestoreResponse`")]
-pub type RestoreAnswer = RestoreResponse;

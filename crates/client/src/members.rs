@@ -79,15 +79,6 @@ impl Client {
         .map(drop)
     }
 
-    /// The former name of [`Self::transfer_leadership`].
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    #[deprecated(note = "renamed to `transfer_leadership`")]
-    pub async fn move_lead(&self, id: &str) -> Result<(), ClientError> {
-        self.transfer_leadership(id).await
-    }
-
     /// Adds the empty node at `url` to the cluster, optionally replacing the lost node with the ID
     /// `replaces`. The call returns once the data has been copied. If the node at `url` is already
     /// a member, this updates its address.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvstore_types::{Key, Revision};
 use reqwest::header::HeaderMap;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 
 use crate::{ClientError, Problem, address};
 
@@ -76,21 +76,8 @@ impl BufferedResponse {
 
     /// Returns the body as a problem document, if it is one and has the status of the response.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        #[derive(Deserialize)]
-        struct WireReason {
-            reason: String,
-        }
-
-        let mut problem = serde_json::from_slice::<Problem>(&self.body)
-            .ok()
-            .filter(|problem| problem.status == self.status)?;
-
-        // The reason code is appended to `detail`, because adding a field to `Problem` would break
-        // programs that construct that struct.
-        if let Ok(WireReason { reason }) = serde_json::from_slice(&self.body) {
-            problem.detail = format!("{} The reason code is {reason}.", problem.detail);
-        }
-        Some(problem)
+        let problem: Problem = serde_json::from_slice(&self.body).ok()?;
+        (problem.status == self.status).then_some(problem)
     }
 
     pub(crate) fn has_media_type(&self, media_type: &str) -> bool {

@@ -4,16 +4,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
-/// The settings for a new token.
+/// The settings for a new token. Set either `rights` and `prefixes`, or `grants`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct NewToken {
     /// The token's unique name.
     pub name: String,
     /// The token's permissions: any of `read`, `write`, `admin`, `metrics` and `reserve`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rights: Vec<String>,
     /// The key prefixes that the token may access, or empty for all keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
+    /// Different permissions for different prefixes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<Grant>,
     /// The number of seconds after which the token expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,
@@ -56,8 +60,7 @@ pub struct Token {
     pub rights: Vec<String>,
     /// The prefixes of the first grant, or empty for all keys.
     pub prefixes: Vec<String>,
-    /// All grants. This is empty if the server predates grants.
-    #[serde(default)]
+    /// All grants. A request is allowed if any grant allows it.
     pub grants: Vec<Grant>,
     /// When the token expires, if it does.
     pub expires_at: Option<String>,
@@ -94,43 +97,6 @@ impl Client {
         let url = self.address.tokens("");
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
             self.http.post(&url).json(token)
-        })
-        .await?
-        .json()
-    }
-
-    /// Creates a token with different permissions for different prefixes. If `token` has
-    /// permissions or prefixes, they form the first grant.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn create_token_with_grants(
-        &self,
-        token: &NewToken,
-        grants: &[Grant],
-    ) -> Result<Token, ClientError> {
-        if grants.is_empty() {
-            return self.create_token(token).await;
-        }
-
-        let NewToken { name, rights, prefixes, ttl, requests_per_second } = token.clone();
-        let first = Grant { rights, prefixes };
-        let has_first_grant = !first.rights.is_empty() || !first.prefixes.is_empty();
-        let mut all_grants = Vec::with_capacity(grants.len() + 1);
-        if has_first_grant {
-            all_grants.push(&first);
-        }
-        all_grants.extend(grants);
-
-        let body = serde_json::json!({
-            "name": name,
-            "grants": all_grants,
-            "ttl": ttl,
-            "requests_per_second": requests_per_second,
-        });
-        let url = self.address.tokens("");
-        self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
-            self.http.post(&url).json(&body)
         })
         .await?
         .json()

@@ -198,10 +198,6 @@ impl std::fmt::Debug for Checksum {
 #[derive(Default)]
 pub struct ChecksumHasher(blake3::Hasher);
 
-/// The former name of [`ChecksumHasher`].
-#[deprecated(note = "renamed to `ChecksumHasher`")]
-pub type Summing = ChecksumHasher;
-
 impl ChecksumHasher {
     /// Adds `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) {
@@ -218,10 +214,6 @@ impl ChecksumHasher {
 /// The last entry of a backup. It contains the checksums of all earlier entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChecksumList(BTreeMap<String, Checksum>);
-
-/// The former name of [`ChecksumList`].
-#[deprecated(note = "renamed to `ChecksumList`")]
-pub type Sums = ChecksumList;
 
 impl ChecksumList {
     /// Records the checksum of the entry at `path`.

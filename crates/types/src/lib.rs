@@ -11,7 +11,6 @@ pub mod backup;
 mod batch;
 mod collection;
 mod commit_hold;
-mod deprecated;
 pub mod encoding;
 mod entry;
 pub mod escape;
@@ -41,8 +40,6 @@ pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use collection::CollectionKind;
 #[doc(hidden)]
 pub use commit_hold::CommitHold;
-#[expect(deprecated, reason = "the former names must stay available")]
-pub use deprecated::{MemberForm, Unfit, UnfitItem, WireMember, json_fault};
 pub use encoding::DecodeError;
 pub use entry::{Consistency, Entry, Header, Projection, Revision};
 pub use evaluate::{Change, Evaluation, evaluate, next_stamp};
@@ -66,7 +63,3 @@ pub use time::Timestamp;
 pub use ttl::{Ttl, TtlError};
 pub use value::{MediaType, MediaTypeError, Value, ValueParts, keep_alive};
 pub use wire_entry::{FieldType, WireEntry, WireField};
-
-// A type alias could be marked as deprecated, but would not work as a constructor or a pattern.
-/// The former name of [`JsonString`].
-pub use json::JsonString as Text;

@@ -121,17 +121,20 @@ impl TokenCommand {
 
 impl TokenCreateCommand {
     async fn run(self) -> anyhow::Result<()> {
+        let mut grants = self.grant;
+        if !self.rights.is_empty() || !self.prefix.is_empty() {
+            let rights = self.rights.into_iter().map(PermissionArg::name).collect();
+            grants.insert(0, Grant { rights, prefixes: self.prefix });
+        }
         let token = NewToken {
             name: self.name,
-            rights: self.rights.into_iter().map(PermissionArg::name).collect(),
-            prefixes: self.prefix,
+            grants,
             ttl: self.ttl,
             requests_per_second: self.rate,
+            ..NewToken::default()
         };
 
-        let client = self.server.client()?;
-        let created =
-            client.create_token_with_grants(&token, &self.grant).await.map_err(explain)?;
+        let created = self.server.client()?.create_token(&token).await.map_err(explain)?;
         writeln!(io::stdout(), "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
         Ok(())
     }
@@ -149,13 +152,8 @@ async fn list_tokens(server: &ServerArgs) -> anyhow::Result<()> {
     let tokens = server.client()?.tokens().await.map_err(explain)?;
 
     for token in tokens {
-        // A server that predates grants reports only the permissions and prefixes.
-        let grants = if token.grants.is_empty() {
-            vec![Grant { rights: token.rights, prefixes: token.prefixes }]
-        } else {
-            token.grants
-        };
-        let line = format_token(token.name, &grants, token.expires_at, token.requests_per_second);
+        let line =
+            format_token(token.name, &token.grants, token.expires_at, token.requests_per_second);
         writeln!(io::stdout(), "{line}")?;
     }
     Ok(())

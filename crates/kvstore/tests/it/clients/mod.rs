@@ -5,4 +5,3 @@ pub(crate) mod libraries;
 mod packages;
 mod redis_libraries;
 mod rules;
-mod rust_api;
