@@ -14,7 +14,7 @@ import { startTimer } from "./backoff.js";
  * 1 MiB that nginx accepts by default.
  */
 const LIST_CALLS_MAX = 25;
-/** How long calls stay separate after an older server or a proxy has refused the route. */
+/** How long calls stay separate after the server or a proxy has refused the route. */
 const REFUSAL_MS = 60_000;
 /** Any other failure with a status counts as a refusal. */
 const PASSING_STATUSES = [408, 502, 503, 504];

@@ -8,8 +8,6 @@ import { backoffMs, sleep, startTimer } from "./backoff.js";
 import { KvError } from "./errors.js";
 
 const COMBINED_KEYS_MAX = 128;
-/** How long gets stay separate after an older server has refused to combine them. */
-const UPGRADE_CHECK_MS = 60_000;
 
 /**
  * @typedef {{ signal?: Cancellation | AbortSignal, timeoutMs: number, retries: number }} CallOptions
@@ -19,7 +17,6 @@ const UPGRADE_CHECK_MS = 60_000;
  * @property {(key: string, options: CallOptions) => Promise<unknown>} readOne
  * @property {(keys: string[], options: CallOptions) => Promise<{ results: unknown[] }>} readMany
  * @property {import("./send-order.js").SendOrder} order
- * @property {number} [combinesAfter] The time before which gets are not combined.
  */
 
 export class CombinedGets {
@@ -43,7 +40,6 @@ export class CombinedGets {
    */
   get(key, signal, timeoutMs, retries) {
     signal?.throwIfAborted();
-    if (this.#reader.combinesAfter && performance.now() < this.#reader.combinesAfter) return this.#reader.readOne(key, { signal, timeoutMs, retries });
 
     // A number is a much faster key than a string.
     const limits = retries === Infinity ? timeoutMs : `${timeoutMs} ${retries}`;
@@ -116,7 +112,6 @@ class GetGroup {
     for (let attempt = 0; !this.#isSeparated; attempt++) {
       const error = await this.#attempt();
       if (!error) return;
-      if (error.code === "bad-query") this.#reader.combinesAfter = performance.now() + UPGRADE_CHECK_MS;
       const pause = backoffMs(attempt, error);
       const mayWait = this.#retries && pause < this.#leftMs();
       if (mayWait && (error.status === 429 || error.retryAfter)) await sleep(pause, this.#unneeded).catch(() => {});

@@ -77,12 +77,6 @@ class Combining:
             await self.fails(call, name="KvError", status=429)
         self.assertEqual(self.methods_seen(), ["POST"] * 4)
 
-    async def test_an_older_server_is_not_asked_again_at_once(self):
-        self.proxy.before = lambda seen: problem(400, "bad-query") if seen.body else None
-        await self.read_pair()
-        await self.read_pair()
-        self.assertEqual(self.methods_seen(), ["POST"] + ["GET"] * 4)
-
     async def test_a_slow_key_times_out_alone(self):
         self.options["timeoutMs"] = 6000
         self.proxy.before = lambda seen: (

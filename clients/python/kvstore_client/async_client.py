@@ -35,7 +35,7 @@ class AsyncKvStore(BaseClient):
 
     async def get(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
-        if not self._combines_gets or time.monotonic() < self._options.server.combines_after:
+        if not self._combines_gets:
             return calls.or_default(await self._run(calls.get(self._options, key)), default)
         pool = await self._connections.async_pool()
         return calls.or_default(await pool.gets.get(self._run_at_once, self._options, key), default)

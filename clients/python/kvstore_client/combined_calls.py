@@ -22,7 +22,7 @@ from .transports import Attempt, NoResponse, Response
 #: With several lists in flight, the client works on one while the server works on another. Bodies are small, so a list also stays below
 #: the 1 MiB that nginx accepts by default.
 LIST_CALLS_MAX = 25
-#: How long calls stay separate after an older server or a proxy has refused the route.
+#: How long calls stay separate after the server or a proxy has refused the route.
 REFUSAL_SECONDS = 60
 #: Any other failure with a status counts as a refusal.
 PASSING_STATUSES = (408, 502, 503, 504)

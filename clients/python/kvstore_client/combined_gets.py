@@ -20,8 +20,6 @@ from .send_order import SendOrder
 from .values import Entry, check_key
 
 KEYS_MAX = 128
-#: How long gets stay separate after an older server has refused to combine them.
-UPGRADE_CHECK_SECONDS = 60
 
 
 class CombinedGets:
@@ -76,9 +74,6 @@ class _Gets(Group[str]):
     async def _send_together(self) -> None:
         attempt = 0
         while error := await self._attempt():
-            if error.code == "bad-query":
-                self._options.server.combines_after = time.monotonic() + UPGRADE_CHECK_SECONDS
-
             pause = backoff(attempt, error)
             may_wait = self._options.retries and pause < self._left()
             if may_wait and (error.status == 429 or error.retry_after):

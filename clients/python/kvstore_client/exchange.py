@@ -48,9 +48,7 @@ class Server:
     base: str
     #: Once kvstore has responded, another program's error page means an outage instead of a wrong URL.
     is_reached: bool = False
-    #: The time on the monotonic clock before which gets are not combined.
-    combines_after: float = -math.inf
-    #: The same for other calls.
+    #: The time on the monotonic clock before which calls other than gets are not combined.
     combines_calls_after: float = -math.inf
     has_combined_calls: bool = False
     failed_lists: int = 0

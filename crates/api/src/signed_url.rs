@@ -46,18 +46,9 @@ fn encode_like_browser(path: &str) -> String {
 
 /// Returns the encodings in which a received target may have been signed. They all decode to the
 /// same request.
-pub(crate) fn candidate_encodings(received: &str) -> Vec<String> {
-    let mut candidates = Vec::with_capacity(3);
-    candidates.push(received.to_owned());
+pub(crate) fn candidate_encodings(received: &str) -> [String; 2] {
     // A client may have decoded the characters that `target` encodes.
-    candidates.push(encode_like_browser(received));
-
-    // URLs signed by earlier versions contain unencoded apostrophes.
-    if let Some((path, query)) = received.split_once('?') {
-        candidates.push(format!("{path}?{}", query.replace("%27", "'")));
-    }
-
-    candidates
+    [received.to_owned(), encode_like_browser(received)]
 }
 
 /// Appends a query parameter to `target`.
@@ -171,14 +162,6 @@ fn disposition(filename: &str) -> Option<HeaderValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn legacy_url_matches_after_browser_encodes_its_apostrophe() {
-        assert!(
-            candidate_encodings("/a%27/?prefix=o%27brien")
-                .contains(&"/a%27/?prefix=o'brien".to_owned())
-        );
-    }
 
     #[test]
     fn signature_must_be_the_last_parameter() {

@@ -111,8 +111,7 @@ impl Client {
     }
 
     /// Like [`Self::read_elements`], but a hash's field that has a TTL is `[field, value, time]`.
-    /// The time is when the field expires, as a string of Unix milliseconds. This also works with a
-    /// server that predates field TTLs.
+    /// The time is when the field expires, as a string of Unix milliseconds.
     ///
     /// # Errors
     /// Fails like [`Self::read_elements`].
@@ -123,12 +122,7 @@ impl Client {
         limit: usize,
     ) -> Result<Option<ElementsResponse>, ClientError> {
         let query = vec![(FIELD_TTLS, "true".to_owned())];
-        match self.request_elements(key, cursor, limit, query).await {
-            Err(error) if predates_field_ttls(&error) => {
-                self.read_elements(key, cursor, limit).await
-            }
-            result => result,
-        }
+        self.request_elements(key, cursor, limit, query).await
     }
 
     async fn request_elements(
@@ -170,11 +164,4 @@ impl Client {
             groups: page.groups,
         }))
     }
-}
-
-/// Returns whether a server has rejected [`FIELD_TTLS`] as an unknown parameter. Such a server has
-/// no field TTLs, so the request returns the same data without the parameter.
-pub(crate) fn predates_field_ttls(error: &ClientError) -> bool {
-    let ClientError::Refused { problem } = error else { return false };
-    problem.status == 400 && problem.detail.contains(FIELD_TTLS)
 }

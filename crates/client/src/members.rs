@@ -19,17 +19,16 @@ pub struct ClusterMember {
     pub last_contact_ms: Option<u64>,
 }
 
-/// The health of a cluster as seen by one of its nodes. Fields that an older server does not report
-/// are `None`.
+/// The health of a cluster as seen by one of its nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
     /// The members, starting with the node that served the request.
     pub members: Vec<MemberHealth>,
     /// Whether the responding node can reach a leader and a quorum.
-    pub has_leader: Option<bool>,
+    pub has_leader: bool,
     /// The failure tolerance, which is how many more nodes can fail without stopping writes.
-    pub nodes_to_spare: Option<u32>,
+    pub nodes_to_spare: u32,
     /// A description of any problem that affects the entire cluster.
     pub problem: Option<String>,
 }
@@ -42,7 +41,7 @@ pub struct MemberHealth {
     #[serde(flatten)]
     pub member: ClusterMember,
     /// Whether the node that served the request can reach this member.
-    pub reachable: Option<bool>,
+    pub reachable: bool,
     /// A description of any problem with this member and how to fix it.
     pub problem: Option<String>,
 }

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError, Entry,
-    elements::{FIELD_TTLS, predates_field_ttls},
+    elements::FIELD_TTLS,
     entry::ResponseEntry,
     response::{AcceptedStatus, BufferedResponse},
     send::RetrySafety,
@@ -97,8 +97,7 @@ impl Client {
 impl Pages {
     /// Lists a hash that has field TTLs as a collection instead of as a JSON object. Use
     /// [`CollectionSummary`](crate::CollectionSummary) to recognize it, and
-    /// [`Client::read_elements_with_field_ttls`] to read it. This also works with a server that
-    /// predates field TTLs.
+    /// [`Client::read_elements_with_field_ttls`] to read it.
     #[must_use]
     pub const fn with_field_ttls(mut self) -> Self {
         self.wants_field_ttls = true;
@@ -145,18 +144,14 @@ impl Pages {
 
     /// Requests the next page with additional parameters. Returns `None` after the last page.
     pub(crate) async fn request_page(
-        &mut self,
+        &self,
         extra_parameters: &[(&'static str, String)],
     ) -> Result<Option<BufferedResponse>, ClientError> {
+        let mut parameters = extra_parameters.to_vec();
         if self.wants_field_ttls {
-            let parameters = [extra_parameters, &[(FIELD_TTLS, "true".into())]].concat();
-            match self.fetch(&parameters).await {
-                // An older server has no field TTLs, so stop asking for them.
-                Err(error) if predates_field_ttls(&error) => self.wants_field_ttls = false,
-                result => return result,
-            }
+            parameters.push((FIELD_TTLS, "true".into()));
         }
-        self.fetch(extra_parameters).await
+        self.fetch(&parameters).await
     }
 
     async fn fetch(

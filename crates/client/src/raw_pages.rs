@@ -43,8 +43,7 @@ struct WireTail<'a> {
 }
 
 impl Pages {
-    /// Makes the raw pages include [`RawPage::redis_names`]. Also call [`Self::with_field_ttls`], or
-    /// else a page fails with status 409 if it contains a hash with field TTLs.
+    /// Makes the raw pages include [`RawPage::redis_names`].
     #[must_use]
     pub const fn with_redis_names(mut self) -> Self {
         self.wants_redis_names = true;
@@ -65,14 +64,10 @@ impl Pages {
         Ok(Some(RawPage { body: response.body, has_more }))
     }
 
-    /// Requests the next page, with the original Redis names if they are wanted and supported.
-    async fn request_raw_page(&mut self) -> Result<Option<BufferedResponse>, ClientError> {
+    /// Requests the next page, with the original Redis names if they are wanted.
+    async fn request_raw_page(&self) -> Result<Option<BufferedResponse>, ClientError> {
         if self.wants_redis_names {
-            match self.request_page(&[("redis_names", "true".into())]).await {
-                // An older server stores no Redis names, so stop asking for them.
-                Err(error) if error.status() == Some(400) => self.wants_redis_names = false,
-                result => return result,
-            }
+            return self.request_page(&[("redis_names", "true".into())]).await;
         }
         self.request_page(&[]).await
     }

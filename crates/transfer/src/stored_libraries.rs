@@ -3,11 +3,6 @@
 use kvstore_client::{Client, ClientError};
 use serde_json::Value;
 
-/// The beginnings of the errors of a server that predates functions, and of one that has not enabled
-/// them yet. Such a server has no libraries.
-const NO_FUNCTIONS: [&str; 2] = ["ERR unknown command", "ERR not supported"];
-/// The status from a server that predates Redis commands over HTTP.
-const NOT_FOUND: u16 = 404;
 /// The status from a server that was started without Redis commands.
 const NOT_IMPLEMENTED: u16 = 501;
 
@@ -26,7 +21,7 @@ pub struct ServerLibrary {
 pub async fn read_libraries(client: &Client) -> Result<Vec<ServerLibrary>, ClientError> {
     let reply = match client.redis(&["FUNCTION", "LIST", "WITHCODE"]).await {
         Ok(reply) => reply,
-        Err(error) if lacks_functions(&error) => return Ok(Vec::new()),
+        Err(error) if error.status() == Some(NOT_IMPLEMENTED) => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
 
@@ -68,15 +63,6 @@ pub async fn store_libraries(
 
 fn is_rejection(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { .. }) && !error.is_retryable()
-}
-
-fn lacks_functions(error: &ClientError) -> bool {
-    if matches!(error.status(), Some(NOT_FOUND | NOT_IMPLEMENTED)) {
-        return true;
-    }
-
-    let ClientError::Refused { problem } = error else { return false };
-    NO_FUNCTIONS.iter().any(|text| problem.detail.starts_with(text))
 }
 
 /// Parses an array in which the names and the values of a library's fields alternate.

@@ -233,8 +233,7 @@ mod tests {
             let cursor = ChangesCursor { feed, known };
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
-        // An older version of kvstore, which can only parse `FeedCursor`, must reject a cursor with
-        // a key suffix.
+        // A plain `FeedCursor` has no key suffix.
         assert_eq!(format!("{feed}-k61").parse::<FeedCursor>(), Err(FeedCursorError));
         for text in ["-k6", "-k00", "-kff", "-k+1", "-k61-k61"] {
             assert_eq!(

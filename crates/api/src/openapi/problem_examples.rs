@@ -115,11 +115,6 @@ const fn example_detail(kind: ProblemKind) -> &'static str {
             not a 64-bit integer.",
         ProblemKind::WrongType           => "The key holds a string or a JSON document instead of \
             a collection. Read it from /kv-store/v1/kv/<key>/.",
-        ProblemKind::FieldTtlsOmitted    => "The hash \"session\" has field TTLs, which this \
-            export would lose. Retrying will not help, so export with a newer version of kvstore.",
-        ProblemKind::LibrariesOmitted    => "The store has libraries of Redis functions, which \
-            this export would lose. Retrying will not help, so export with a newer version of \
-            kvstore.",
         ProblemKind::MembershipConflict        => "The cluster membership cannot be changed: \
             http://n4:8000 already contains cluster data; start it with an empty data directory.",
         ProblemKind::ChangesPurged       => "The changes after this cursor are no longer \

@@ -84,12 +84,6 @@ kinds! {
     /// The key does not hold a collection, or it holds a different type of collection than the
     /// request names.
     WrongType CONFLICT "wrong-type" "The key holds another type of value"
-    /// A listing with `redis_names=true` has reached a hash with field TTLs, but does not have the
-    /// parameter `field_ttls`.
-    FieldTtlsOmitted CONFLICT "field-ttls-omitted" "The listing would omit field TTLs"
-    /// A listing of all values has `redis_names=true` but not the parameter `field_ttls`, and
-    /// the store has libraries of Redis functions.
-    LibrariesOmitted CONFLICT "libraries-omitted" "The export would omit function libraries"
     /// The cluster cannot make the requested change to its members in its current state.
     MembershipConflict CONFLICT "members-do-not-fit" "The membership change is not allowed"
     /// The changes after the change feed cursor are no longer retained, or the cursor belongs to a

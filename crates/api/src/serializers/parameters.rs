@@ -167,9 +167,7 @@ pub(crate) struct RangeOptions {
     redis_names: Option<bool>,
     /// Set to true to list a hash that has field TTLs as a collection instead of as a JSON object.
     /// The value of a small hash then has its `elements` with their expiry times. Read a large one
-    /// from `/elements/`. If you set `redis_names=true` and omit this parameter, a page with such a
-    /// hash gets 409, so that an export cannot lose the TTLs unnoticed. So does a listing of all
-    /// values if the store has libraries of Redis functions.
+    /// from `/elements/`.
     #[param(required = false, nullable = false)]
     field_ttls: Option<bool>,
 }

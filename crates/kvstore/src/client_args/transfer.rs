@@ -52,9 +52,9 @@ impl From<DialectArgs> for CsvDialect {
 /// The decimal separator in a CSV file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DecimalSeparatorArg {
-    #[value(name = ".", alias = "point")]
+    #[value(name = ".")]
     Point,
-    #[value(name = ",", alias = "comma")]
+    #[value(name = ",")]
     Comma,
 }
 

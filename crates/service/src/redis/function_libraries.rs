@@ -11,10 +11,7 @@ use kvstore_storage::StoreError;
 use kvstore_types::{Consistency, Projection};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    ServiceError, Session,
-    collections::{LIBRARIES_DIGEST_KEY, LIBRARIES_KEY},
-};
+use crate::{ServiceError, Session, collections::LIBRARIES_KEY};
 
 /// All libraries of a store, in the order in which they were first loaded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,17 +87,5 @@ impl Session<'_> {
         let consistency = Consistency::Linearizable;
         let entry = self.store.read(&LIBRARIES_KEY, Projection::Full, consistency).await?;
         FunctionLibraries::decode(entry.and_then(|entry| entry.value).as_deref())
-    }
-
-    /// Returns whether the store has any library.
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    pub async fn has_function_libraries(
-        &self,
-        consistency: Consistency,
-    ) -> Result<bool, ServiceError> {
-        let entry = self.store.read(&LIBRARIES_DIGEST_KEY, Projection::Header, consistency).await?;
-        Ok(entry.is_some())
     }
 }

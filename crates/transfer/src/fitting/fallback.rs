@@ -5,32 +5,21 @@ use kvstore_client::ClientError;
 
 use crate::limits::REQUEST_JSON_BYTES_MAX;
 
-/// Sends one value or element in the form that suits its size, or else in the other form. A
-/// request is sent only if its future is awaited.
+/// Sends one value or element as JSON, or as an attachment if it is too large for that. A request
+/// is sent only if its future is awaited.
 pub(super) async fn send_either<T>(
     json_bytes: usize,
     as_json: impl Future<Output = Result<T, ClientError>>,
     attached: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     if json_bytes > REQUEST_JSON_BYTES_MAX {
-        return match attached.await {
-            Err(error) if is_unsupported(&error) => as_json.await,
-            result => result,
-        };
+        return attached.await;
     }
 
-    let json_error = match as_json.await {
-        Err(error) if needs_smaller_request(&error) => error,
-        result => return result,
-    };
-
-    // If the server does not support attachments, the first error is the useful one.
-    attached.await.map_err(|error| if is_unsupported(&error) { json_error } else { error })
-}
-
-/// Returns whether the server rejected an attachment because it predates attachments.
-fn is_unsupported(error: &ClientError) -> bool {
-    error.status() == Some(415)
+    match as_json.await {
+        Err(error) if needs_smaller_request(&error) => attached.await,
+        result => result,
+    }
 }
 
 /// Returns whether a request must be sent in halves or as an attachment. An idempotency mismatch

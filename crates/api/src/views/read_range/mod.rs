@@ -7,7 +7,6 @@
 //! - Otherwise, the page lists entries. A Redis name that is too long for a key is stored under a
 //!   *shortened* key, and `redis_names` adds the original names of such keys.
 
-mod field_ttls;
 mod page;
 
 use axum_core::{body::Body, extract::Request};
@@ -16,10 +15,7 @@ use kvstore_service::{DelimitedPage, DelimitedQuery, ReadRangeResult};
 use kvstore_types::{Consistency, Projection, RangeQuery};
 
 pub(super) use self::page::write_cursor_fields;
-use self::{
-    field_ttls::{FieldTtlHandling, read_page},
-    page::{PageContents, count_response, page_response, redis_names_field},
-};
+use self::page::{PageContents, count_response, page_response, redis_names_field};
 use super::{range_parameters::range_query, read_value::consistency};
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
@@ -98,7 +94,7 @@ pub(crate) async fn read_range(
     let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
     let mut scan = range_query(&query)?;
-    let field_ttls = FieldTtlHandling::of(&query)?;
+    let has_field_ttls = wants_field_ttls(&query)?;
 
     if let Some(delimiter) = query.non_empty("delimiter") {
         return delimited_response(api, scan, &query, delimiter).await;
@@ -113,7 +109,11 @@ pub(crate) async fn read_range(
     if is_count_only {
         scan.projection = Projection::Header;
     }
-    let read = read_page(api, &scan, consistency, field_ttls).await?;
+    let read = if has_field_ttls {
+        api.session.read_range_with_field_ttls(&scan, consistency).await?
+    } else {
+        api.session.read_range(&scan, consistency).await?
+    };
     let reports_applied =
         consistency == Consistency::Stale && api.session.reports_applied_revision();
     let applied = reports_applied.then_some(read.page.applied);
@@ -216,4 +216,21 @@ pub(crate) async fn head_range(
     *response.body_mut() = Body::new(UnknownLengthBody);
     response.headers_mut().remove(header::CONTENT_LENGTH);
     Ok(response)
+}
+
+/// Returns whether a hash with field TTLs is listed as a collection instead of as a JSON object.
+fn wants_field_ttls(query: &Query<'_>) -> Result<bool, ApiProblem> {
+    if !query.flag("field_ttls")? {
+        return Ok(false);
+    }
+
+    let is_plain_listing = query.non_empty("delimiter").is_none()
+        && query.get("preview").is_none()
+        && !query.flag("count_only")?;
+    if !is_plain_listing {
+        return Err(bad_query(
+            "field_ttls cannot be combined with delimiter, preview or count_only.".to_owned(),
+        ));
+    }
+    Ok(true)
 }

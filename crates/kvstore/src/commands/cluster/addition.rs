@@ -46,7 +46,7 @@ pub(super) async fn add_member(
             return if is_complete { Ok(()) } else { Err(error) };
         }
 
-        let is_responding = node.reachable == Some(true);
+        let is_responding = node.reachable;
         if !is_unanswered || !is_responding || !progress.continues(node.member.lag, Instant::now())
         {
             return Err(error);
@@ -67,7 +67,7 @@ pub(super) fn address_of(url: &str) -> &str {
 /// Returns `None` unless the cluster has a leader and lists the node.
 async fn find_new_node(client: &Client, url: &str) -> Option<MemberHealth> {
     let cluster = client.cluster_health().await.ok()?;
-    if cluster.has_leader == Some(false) {
+    if !cluster.has_leader {
         return None;
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn poll_health_until_members_respond(
 
 /// Returns whether the node has been silent during the wait, but is not known to be unreachable.
 fn may_still_respond(node: &MemberHealth, waited: Duration) -> bool {
-    is_silent_for(node, waited) && node.reachable != Some(false)
+    is_silent_for(node, waited) && node.reachable
 }
 
 /// Reports a problem for each member that has been silent during the wait and has no problem yet.

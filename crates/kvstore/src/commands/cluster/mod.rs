@@ -190,5 +190,5 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
 
 fn has_stopped_responding(node: &MemberHealth) -> bool {
     let has_ever_responded = node.member.last_contact_ms.is_some();
-    has_ever_responded && node.reachable == Some(false)
+    has_ever_responded && !node.reachable
 }

@@ -35,7 +35,7 @@ impl ClusterStatusCommand {
 async fn show_status(client: &Client) -> anyhow::Result<Exit> {
     let cluster = client.cluster_health().await.map_err(explain)?;
     print_cluster(&cluster)?;
-    Ok(if has_leader(&cluster) { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
+    Ok(if cluster.has_leader { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
 }
 
 async fn check_restart_is_safe(client: &Client) -> anyhow::Result<Exit> {
@@ -48,7 +48,7 @@ async fn check_restart_is_safe(client: &Client) -> anyhow::Result<Exit> {
         return Ok(Exit::NotFoundOrUnhealthy);
     }
 
-    if cluster.nodes_to_spare == Some(0) {
+    if cluster.nodes_to_spare == 0 {
         writeln!(
             io::stderr(),
             "the cluster cannot tolerate a node failure; it needs at least three members for that"
@@ -56,12 +56,7 @@ async fn check_restart_is_safe(client: &Client) -> anyhow::Result<Exit> {
         return Ok(Exit::NotFoundOrUnhealthy);
     }
 
-    Ok(if has_leader(&cluster) { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
-}
-
-/// Assumes a leader unless the server reports that there is none.
-fn has_leader(cluster: &ClusterHealth) -> bool {
-    cluster.has_leader.unwrap_or(true)
+    Ok(if cluster.has_leader { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
 }
 
 /// Prints the members to stdout, and any problem of the whole cluster to stderr.
@@ -98,7 +93,7 @@ fn node_problem(node: &MemberHealth, cluster: &ClusterHealth) -> Option<String> 
     if let Some(problem) = &node.problem {
         return Some(problem.clone());
     }
-    if !has_leader(cluster) {
+    if !cluster.has_leader {
         return Some("cut off from a majority".to_owned());
     }
     if node.member.role == "learner" {

@@ -41,12 +41,8 @@ pub(super) struct GetCommand {
     #[arg(long, short, value_name = "FORMAT")]
     output: Option<GetOutputFormat>,
 
-    /// Alias for `-o json`, kept for compatibility with existing scripts
-    #[arg(long, hide = true, conflicts_with = "output")]
-    json: bool,
-
     /// Write the value to this file
-    #[arg(long, short, value_name = "FILE", conflicts_with_all = ["output", "json"])]
+    #[arg(long, short, value_name = "FILE", conflicts_with = "output")]
     file: Option<PathBuf>,
 
     #[command(flatten)]
@@ -128,7 +124,7 @@ impl GetCommand {
     }
 
     fn is_json(&self) -> bool {
-        self.json || self.output == Some(GetOutputFormat::Json)
+        self.output == Some(GetOutputFormat::Json)
     }
 }
 

@@ -57,7 +57,7 @@ fn members(node: NewNode) -> Value {
         Learner | SilentLearner => vec![lost, member("new", "learner", node == Learner)],
         Voter | VoterWithoutLeader => vec![member("new", "follower", true)],
     };
-    json!({"members": members, "has_leader": node != VoterWithoutLeader})
+    json!({"members": members, "has_leader": node != VoterWithoutLeader, "nodes_to_spare": 0})
 }
 
 /// Reads a request, and returns whether it is a `POST`.

@@ -155,7 +155,7 @@ fn errors_are_json_if_the_output_format_is_json() {
         );
     }
     assert_eq!(
-        last_stderr_event(&server.client(&["get", "nobody", "--json"], b""), 1)["kind"],
+        last_stderr_event(&server.client(&["get", "nobody", "-o", "json"], b""), 1)["kind"],
         "key-not-found"
     );
     // Context that is added to an error must not hide its original status.

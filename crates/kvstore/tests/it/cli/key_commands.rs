@@ -85,7 +85,7 @@ fn conditions_and_expiry_reach_the_store() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "k", "1", "--if-absent", "--ttl", "1000"], b""), 0);
     let entry: Value =
-        serde_json::from_str(&expect_exit(&server.client(&["get", "k", "--json"], b""), 0))
+        serde_json::from_str(&expect_exit(&server.client(&["get", "k", "-o", "json"], b""), 0))
             .expect("JSON");
     assert_eq!(
         (&entry["key"], &entry["value"], &entry["version"]),
@@ -102,7 +102,7 @@ fn conditions_and_expiry_reach_the_store() {
     expect_exit(&server.client(&["put", "k", "2", "--if-match", &revision], b""), 0);
     expect_exit(&server.client(&["put", "k", "3", "--if-match", &revision], b""), 8);
     let expires_at = || {
-        expect_exit(&server.client(&["get", "k", "--json"], b""), 0)
+        expect_exit(&server.client(&["get", "k", "-o", "json"], b""), 0)
             .split("expires_at")
             .nth(1)
             .map(str::to_owned)

@@ -47,7 +47,7 @@ fn rate_limit_slows_commands_down_without_failing_them() {
         }
     });
     assert!(
-        expect_exit(&run_client(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"),
+        expect_exit(&run_client(&["get", "a", "-o", "json"], b""), 0).contains("\"version\": 4,"),
         "each write must be applied exactly once"
     );
     assert_eq!(expect_exit(&run_client(&["export", "--prefix", "k"], b""), 0), lines);

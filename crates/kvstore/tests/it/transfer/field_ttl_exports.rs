@@ -176,7 +176,7 @@ fn csv_rejects_a_hash_only_while_a_field_has_a_ttl() {
 }
 
 #[test]
-fn requests_of_an_earlier_export_fail_and_other_listings_succeed() {
+fn only_a_plain_listing_can_include_field_ttls() {
     let (server, _dir) = start(&[]);
     append(&server, "small", &numbered_fields(3, "v", FAR_MS));
     append(&server, "paged", &numbered_fields(200, "v", FAR_MS));
@@ -184,9 +184,8 @@ fn requests_of_an_earlier_export_fail_and_other_listings_succeed() {
 
     for key in ["small", "paged"] {
         for (query, status) in [
-            // An export sends the first request for its pages, and the second for a collection.
-            ("redis_names=true&limit=500", 409),
-            ("keys_only=true&redis_names=true", 409),
+            ("redis_names=true&limit=500", 200),
+            ("keys_only=true&redis_names=true", 200),
             ("limit=500", 200),
             ("keys_only=true", 200),
             ("redis_names=true&field_ttls=false", 200),
@@ -200,13 +199,12 @@ fn requests_of_an_earlier_export_fail_and_other_listings_succeed() {
         ] {
             let response = server.http_get(&format!("/kv-store/v1/kv/?prefix={key}&{query}"));
             assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{query}: {response}");
-            assert_eq!(response.contains("newer version of kvstore"), status == 409, "{response}");
         }
     }
 
-    for query in ["kv/?prefix=without", "kv/?prefix=without&keys_only=true"] {
-        let earlier = get(&server, &format!("{query}&redis_names=true"));
-        assert_eq!(earlier["results"], get(&server, query)["results"]);
+    for query in ["kv/?limit=10", "kv/?keys_only=true"] {
+        let with_names = get(&server, &format!("{query}&redis_names=true"));
+        assert_eq!(with_names["results"], get(&server, query)["results"]);
     }
 }
 

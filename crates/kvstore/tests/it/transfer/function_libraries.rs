@@ -88,28 +88,6 @@ fn partial_transfers_leave_libraries_out() {
 }
 
 #[test]
-fn export_of_an_earlier_version_fails_instead_of_losing_libraries() {
-    let (server, _dir) = start_with_examples();
-    let status = |query: &str| {
-        let response = request(&server, &format!("GET kv/?{query}"), "", &Value::Null);
-        response.split(' ').nth(1).expect("a status").parse::<u16>().expect("a number")
-    };
-
-    for (query, expected) in [
-        ("redis_names=true", 409),
-        ("redis_names=true&prefix=k", 200),
-        ("redis_names=true&keys_only=true", 200),
-        ("redis_names=true&field_ttls=false", 200),
-        ("limit=10", 200),
-    ] {
-        assert_eq!(status(query), expected, "{query}");
-    }
-
-    assert_eq!(RespClient::connect(&server).query("FUNCTION FLUSH"), "+OK");
-    assert_eq!(status("redis_names=true"), 200);
-}
-
-#[test]
 fn reader_exports_libraries_but_writer_cannot_import_new_ones() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);

@@ -175,7 +175,7 @@ fn expired_entries_are_skipped_and_expiry_times_are_kept() {
     );
     expect_exit(&server.client(&["delete", "soon"], b""), 0);
     expect_exit(&server.client(&["import", "-"], exported.as_bytes()), 0);
-    let reimported = expect_exit(&server.client(&["get", "soon", "--json"], b""), 0);
+    let reimported = expect_exit(&server.client(&["get", "soon", "-o", "json"], b""), 0);
     assert!(reimported.contains("expires_at"), "{reimported}");
     server.stop();
 }

@@ -257,35 +257,25 @@ fn mock_server(status: u16, problem: &Value, concurrent: usize) -> String {
 
 /// The mock server responds only if the import sends all appends at the same time.
 #[test]
-fn small_hashes_are_sent_concurrently_and_a_server_without_field_ttls_stops_the_import() {
+fn small_hashes_are_sent_concurrently_and_a_refusal_stops_the_import() {
     const HASHES: usize = 16;
     let input: String = (0..HASHES)
         .map(|number| line(&format!("h{number}"), true, &json!([["a", "1", FUTURE]])))
         .collect();
 
-    let older = json!({
-        "status": 400,
-        "detail": "The request body is invalid.",
-        "errors": [{ "pointer": "/elements", "detail": "element 0 must be a field and its value" }],
-    });
-    let disabled = json!({
-        "type": "urn:kvstore:problem:not-supported",
-        "status": 501,
-        "detail": "Field TTLs are not enabled yet.",
+    let problem = json!({
+        "type": "urn:kvstore:problem:forbidden",
+        "status": 403,
+        "detail": "The token may not write.",
     });
 
-    for (status, problem, cause) in [
-        (400, &older, "fields with TTLs, which this version of the server does not support"),
-        (501, &disabled, "Field TTLs are not enabled yet"),
-    ] {
-        for options in [&[][..], &["--skip-invalid"], &["--with-metadata"]] {
-            let url = mock_server(status, problem, HASHES);
-            let command = kvstore(&[&["import", "-", "--url", &url], options].concat());
+    for options in [&[][..], &["--skip-invalid"], &["--with-metadata"]] {
+        let url = mock_server(403, &problem, HASHES);
+        let command = kvstore(&[&["import", "-", "--url", &url], options].concat());
 
-            let output = run(command, input.as_bytes());
-            let stderr = text(&output.stderr);
-            assert!(stderr.contains(cause), "{options:?}: {stderr}");
-            expect_exit(&output, 2);
-        }
+        let output = run(command, input.as_bytes());
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains("The token may not write"), "{options:?}: {stderr}");
+        expect_exit(&output, 2);
     }
 }

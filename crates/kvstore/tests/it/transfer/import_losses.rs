@@ -23,7 +23,7 @@ fn ttl_above_the_maximum_is_capped_with_a_warning() {
     let stderr = text(&output.stderr);
     let warning = "after 9999-01-01, and will expire on that day: \"remember:2\", \"remember:3\"";
     assert!(stderr.contains(warning), "{stderr}");
-    let entry = expect_exit(&server.client(&["get", "remember:3", "--json"], b""), 0);
+    let entry = expect_exit(&server.client(&["get", "remember:3", "-o", "json"], b""), 0);
     let entry: Value = serde_json::from_str(&entry).expect("JSON");
     assert!(entry["expires_at"].is_string(), "{entry}");
     server.stop();

@@ -11,10 +11,7 @@ use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{Consistency, Key, Page, Projection, RangeQuery};
 
 use self::page::read_page;
-use crate::{
-    Permission, ServiceError, Session,
-    collections::{FieldTtlListing, has_field_ttls},
-};
+use crate::{Permission, ServiceError, Session, collections::FieldTtlListing};
 
 /// A page and its memory reservation.
 #[derive(Debug)]
@@ -41,7 +38,7 @@ impl Session<'_> {
     }
 
     /// Like [`Self::read_range`], but lists a hash with field TTLs as a collection instead of as a
-    /// JSON object. Also returns the key of the first such hash.
+    /// JSON object.
     ///
     /// # Errors
     /// Fails if the memory budget is exhausted or the store fails.
@@ -49,22 +46,16 @@ impl Session<'_> {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<(ReadRangeResult, Option<Key>), ServiceError> {
+    ) -> Result<ReadRangeResult, ServiceError> {
         let mut read = self.read_range_as(scan, consistency, FieldTtlListing::Head).await?;
 
-        let first_hash = read.page.entries.iter().find(|entry| {
-            entry.value.as_ref().is_some_and(|head| has_field_ttls(entry.media_type.as_ref(), head))
-        });
-        let first_key = first_hash.map(|entry| entry.key.clone());
-
-        // `FieldTtlListing::Head` returns the head of such a hash as its value for any projection,
-        // which the search above relies on. A listing of headers must omit it.
+        // `FieldTtlListing::Head` returns the head of such a hash as its value for any projection.
         if scan.projection == Projection::Header {
             for entry in &mut read.page.entries {
                 entry.value = None;
             }
         }
-        Ok((read, first_key))
+        Ok(read)
     }
 
     async fn read_range_as(

@@ -4,15 +4,10 @@
 //! The import sends expired fields too, and the server drops them. If the import removed them from
 //! a line, a resumed import would send another request under the same idempotency key.
 
-use kvstore_client::ClientError;
 use kvstore_types::Timestamp;
 use serde_json::value::RawValue;
 
 use crate::limits::FIELD_DEADLINE_MILLIS_MAX;
-
-/// Explains an error for which [`is_rejected_by_older_server`] holds.
-pub(crate) const OLDER_SERVER: &str = "the hash has fields with TTLs, which this version of the \
-    server does not support; upgrade every node, and run the import again";
 
 /// Whether the elements of an append are fields with TTLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,13 +64,4 @@ fn invalid_deadline(index: usize) -> String {
         "element {index} has an invalid expiry time, which must be a string of Unix milliseconds \
          up to \"{FIELD_DEADLINE_MILLIS_MAX}\""
     )
-}
-
-/// Returns whether a server has rejected valid fields with TTLs because it knows only pairs.
-pub(crate) fn is_rejected_by_older_server(ttls: FieldTtls, error: &ClientError) -> bool {
-    let ClientError::Refused { problem } = error else { return false };
-    let mut details = problem.errors.iter().map(|error| &error.detail).chain([&problem.detail]);
-
-    ttls != FieldTtls::Absent
-        && details.any(|detail| detail.contains("must be a field and its value"))
 }

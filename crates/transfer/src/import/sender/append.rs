@@ -16,7 +16,7 @@ use crate::{
     fitting::AppendTarget,
     import::{
         batch::{ImportBatch, OnInvalid},
-        record::{append::AppendRequest, field_ttls::is_rejected_by_older_server},
+        record::append::AppendRequest,
         state::skipped_collections::AppendPlan,
     },
 };
@@ -44,9 +44,7 @@ pub(super) async fn send_append(
     let may_skip = plan == AppendPlan::Skippable && sender.on_invalid == OnInvalid::Skip;
     let (error, lines) = match result {
         Ok(()) => return Ok(SendResult::default()),
-        Err(SendError::Server(error, lines)) if may_skip && is_invalid(request, &error) => {
-            (error, lines)
-        }
+        Err(SendError::Server(error, lines)) if may_skip && is_invalid(&error) => (error, lines),
         Err(failure) => return Err(failure),
     };
 
@@ -112,7 +110,6 @@ async fn append(
 }
 
 /// Returns whether an append was rejected because of its elements, so that it may be skipped.
-fn is_invalid(request: &AppendRequest, error: &ClientError) -> bool {
+fn is_invalid(error: &ClientError) -> bool {
     matches!(error.status(), Some(BAD_REQUEST | CONTENT_TOO_LARGE))
-        && !is_rejected_by_older_server(request.field_ttls, error)
 }

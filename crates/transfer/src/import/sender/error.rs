@@ -4,13 +4,7 @@ use anyhow::anyhow;
 use kvstore_client::{ClientError, Problem, WriteOutcome};
 
 use super::rejection::{item_errors, with_key};
-use crate::{
-    frontend::Frontend,
-    import::{
-        batch::ImportBatch,
-        record::field_ttls::{OLDER_SERVER, is_rejected_by_older_server},
-    },
-};
+use crate::{frontend::Frontend, import::batch::ImportBatch};
 
 /// The batch was not stored, or its outcome is unknown.
 #[derive(Debug)]
@@ -49,12 +43,7 @@ impl SendError {
             WriteOutcome::NotApplied => "and was not stored",
             WriteOutcome::Unknown => "and may or may not have been stored",
         };
-        let explained = match &batch.append {
-            Some(append) if is_rejected_by_older_server(append.field_ttls, &error) => {
-                OLDER_SERVER.to_owned()
-            }
-            _ => frontend.describe(&error),
-        };
+        let explained = frontend.describe(&error);
         let request = match &batch.append {
             Some(append) => format!("the append to the collection {:?}", append.key),
             None if !batch.libraries.is_empty() => "the function libraries".to_owned(),

@@ -187,7 +187,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
     browser.type_into("#import-prefix", "old:");
     wait_for(&browser, "old:session");
     confirm_import(&browser, "1 entry");
-    let entry = expect_exit(&server.client(&["get", "old:session", "--json"], b""), 0);
+    let entry = expect_exit(&server.client(&["get", "old:session", "-o", "json"], b""), 0);
     assert!(entry.contains("\"abc\"") && entry.contains("expires_at"), "{entry}");
     drop(browser);
     server.stop();
