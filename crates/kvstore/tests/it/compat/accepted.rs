@@ -39,7 +39,7 @@ pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]
     let unused: Vec<_> = accepted.difference(&found).copied().collect();
     assert!(
         new.is_empty(),
-        "This breaks programs that were written for an earlier version. If the change is \
+        "Stored data gets other responses than from the version that wrote it. If the change is \
          intentional, add these lines to crates/kvstore/tests/compat/accepted.txt under \
          their reason, and document the change in the upgrade notes of CHANGELOG.md:\n\
          {}",

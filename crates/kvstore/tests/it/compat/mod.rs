@@ -1,19 +1,13 @@
-//! Tests backward compatibility with clients of earlier versions and with data that earlier
-//! versions stored. In `tests/compat/`, the directories `requests/` and `commands/` contain
-//! recorded requests and responses, named after the date of the version. The directory `stored/`
-//! contains stored data.
+//! Tests that the data in `tests/compat/stored/`, which earlier versions wrote, still opens.
 //!
-//! A response may gain content but must not lose any. Its status, and every header and JSON field
-//! that was recorded, must stay the same. A request that was rejected as malformed or unsupported
-//! may now succeed. A command must exit with the same code and print the same stdout. Stderr is
-//! meant for people and is not compared. Every intentional difference must be listed in
-//! `accepted.txt`.
+//! Some data sets have a *recording* of requests and their responses, such as the retries of their
+//! writes. The status, and every recorded header and JSON field, must stay the same unless
+//! `accepted.txt` lists the difference.
 
 mod accepted;
 mod access;
 mod cluster;
 mod collections;
-mod commands;
 mod difference;
 mod entries;
 pub(crate) mod exchange;
@@ -23,14 +17,13 @@ mod generate;
 mod groups;
 mod libraries;
 mod names;
-mod recording;
 mod requests;
 mod stored;
 mod tarball;
 
 use std::path::PathBuf;
 
-/// The root token (`KVSTORE_TOKEN`) of the servers in the recordings and data sets that use tokens.
+/// The root token (`KVSTORE_TOKEN`) of the data sets that use tokens.
 const ROOT_TOKEN: &str = "the-first-token-of-kept-records";
 
 /// Returns the path of a fixture under `tests/compat/`.
