@@ -4,7 +4,6 @@
 pub(crate) mod current;
 pub(crate) mod data_directory;
 pub(crate) mod format;
-pub(crate) mod format_1_mark;
 pub(crate) mod gitignore;
 pub(crate) mod identity;
 pub(crate) mod lineage;

@@ -124,14 +124,12 @@ pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
     let parent = matches.subcommand_matches("archive").unwrap_or(matches);
     let Some((_, subcommand)) = parent.subcommand() else { return false };
 
-    // The type of `--output` differs between subcommands, so compare the unparsed text. Both
-    // lookups fail for a subcommand that lacks the option.
-    let has_json_format = match subcommand.try_get_raw("output") {
+    // The type of `--output` differs between subcommands, so compare the unparsed text.
+    // The lookup fails for a subcommand that lacks the option.
+    match subcommand.try_get_raw("output") {
         Ok(Some(mut formats)) => formats.next().is_some_and(|format| format == "json"),
         Ok(None) | Err(_) => false,
-    };
-    let has_json_flag = matches!(subcommand.try_get_one::<bool>("json"), Ok(Some(true)));
-    has_json_format || has_json_flag
+    }
 }
 
 /// Builds the command-line parser for the current environment. It ignores variables that are empty

@@ -11,7 +11,7 @@
 //! proportional to the size of the request, which contains the name.
 
 use bytes::Bytes;
-use kvstore_storage::{Store, StoreError};
+use kvstore_storage::StoreError;
 use kvstore_types::{
     Entry, Item, Key, Mutation, Value,
     redis_names::{self, is_shortened},

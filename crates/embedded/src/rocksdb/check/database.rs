@@ -8,13 +8,13 @@ use rocksdb::{ColumnFamily, DB, DBPinnableSlice, DBRawIterator, ReadOptions};
 
 use super::report::CheckReport;
 use crate::{
-    rocksdb::{column_families::ENTRIES, format_1},
+    rocksdb::{column_families::ENTRIES, format_1::Format1Inspection},
     tables::entry_record::EntryRecord,
 };
 
 pub(super) struct CheckedDatabase<'a> {
     db: &'a DB,
-    is_format_1: bool,
+    format_1: &'a Format1Inspection,
 }
 
 pub(super) enum StoredRow<'a> {
@@ -40,16 +40,13 @@ struct ReadFailure {
 }
 
 impl<'a> CheckedDatabase<'a> {
-    pub(super) fn new(db: &'a DB) -> Self {
-        // If this read fails, the position check reports the problem.
-        let is_format_1 = format_1::is_format_1(db).unwrap_or_default();
-        Self { db, is_format_1 }
+    pub(super) const fn new(db: &'a DB, format_1: &'a Format1Inspection) -> Self {
+        Self { db, format_1 }
     }
 
-    /// Returns whether the database has the first data format, in which index records may have
-    /// empty values.
-    pub(super) const fn is_format_1(&self) -> bool {
-        self.is_format_1
+    /// Returns whether this value of an index row is only filled in at the next startup.
+    pub(super) const fn awaits_migration(&self, value: &[u8]) -> bool {
+        self.format_1.awaits_migration(value)
     }
 
     /// Looks up a row. Returns `None` if it cannot be read, which the walk over its column family

@@ -83,9 +83,7 @@ fn check_queue_entry(
         return report.finding(IDEMPOTENCY, Some(key), "its key is not that of the queue");
     };
 
-    // In data format 1, a queue entry may lack the size.
-    let is_format_1_entry = database.is_format_1() && value.is_empty();
-    if value.len() != size_of::<u32>() && !is_format_1_entry {
+    if value.len() != size_of::<u32>() && !database.awaits_migration(value) {
         let message = format!("the record holds {} bytes and should hold 4", value.len());
         report.finding(IDEMPOTENCY, Some(key), message);
     }

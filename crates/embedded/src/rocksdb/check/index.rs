@@ -54,8 +54,9 @@ fn check_index_record(
     };
 
     let placement = decode_expiry(value);
-    let is_format_1_record = database.is_format_1() && value.is_empty();
-    if !is_format_1_record && let Err(error) = &placement {
+    if !database.awaits_migration(value)
+        && let Err(error) = &placement
+    {
         report.finding(EXPIRY, Some(key.as_bytes()), error.to_string());
     }
 

@@ -1,9 +1,8 @@
 //! Checks that the log that startup would replay is intact and contains all acknowledged writes.
 
-use std::{fmt::Display, io, path::Path};
+use std::{fmt::Display, io};
 
 use kvstore_storage::Position;
-use rocksdb::DB;
 
 use super::report::CheckReport;
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
         commit_record::CommitRecord,
         wal::{WalRecovery, mark::StoredHighWaterMark},
     },
-    rocksdb::{format_1, storage::RocksStorage},
+    rocksdb::{format_1::Format1Inspection, storage::RocksStorage},
 };
 
 /// Checks the write-ahead log, and records the position at which the data ends.
@@ -33,26 +32,13 @@ pub(super) fn check_log(
     }
 }
 
-/// Checks RocksDB's own log in a format 1 database.
-pub(super) fn check_format_1_log(
-    db: &DB,
-    report: &mut CheckReport<'_>,
-    database: &Path,
-    store: &str,
-) {
-    let recovered = db.latest_sequence_number();
-    let remainder = match format_1::inspect_logs(database, store, recovered) {
-        Ok(remainder) => remainder,
-        Err(error) => return report.finding("the log", None, error.to_string()),
-    };
-
-    if let Some(missing) = remainder.missing {
-        let message = format!("acknowledged writes are missing: {missing}");
-        return report.finding("the log", None, message);
+/// Reports the state of RocksDB's own log.
+pub(super) fn report_rocksdb_log(report: &mut CheckReport<'_>, inspection: &Format1Inspection) {
+    if let Some(problem) = &inspection.log_problem {
+        report.finding("the log", None, problem);
     }
-
-    for format_1::TornTail { file, from } in remainder.torn {
-        note_torn_write(report, format_args!("{} from offset {from} on", file.display()));
+    for location in &inspection.torn_writes {
+        note_torn_write(report, location);
     }
 }
 

@@ -23,9 +23,13 @@ use kvstore_storage::{CheckFinding, CheckObserver, CheckSummary, OpenError};
 use rocksdb::{DB, Options};
 
 use self::{database::CheckedDatabase, position_limit::PositionLimit, report::CheckReport};
-use super::{errors::open_error, storage::RocksStorage};
+use super::{
+    errors::open_error,
+    format_1::{self, Format1Inspection},
+    storage::RocksStorage,
+};
 use crate::{
-    data_dir::{RAFT_DIR, data_directory, format_1_mark},
+    data_dir::{RAFT_DIR, data_directory},
     engine::durable::read_only::ReadOnlyDatabase,
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, mark::StoredHighWaterMark},
@@ -64,7 +68,7 @@ pub fn check_embedded(
     let high_water_mark = StoredHighWaterMark::read(root, identity, database);
     // A format 1 database has its own kind of high-water mark, which is checked with its log.
     if let Err(reason) = &high_water_mark
-        && format_1_mark::acknowledged_sequence(database, identity).is_none()
+        && !format_1::has_mark(database, identity)
     {
         observer.note(format!(
             "{reason}, so it can't be told whether acknowledged writes are missing at the end"
@@ -137,12 +141,13 @@ fn check_database_against_mark(
     };
 
     let db = &opened.storage.db;
-    let database = CheckedDatabase::new(db);
+    let inspection = Format1Inspection::of(db, path, identity);
+    let database = CheckedDatabase::new(db, &inspection);
     let mut report = CheckReport::new(observer);
     meta::check_column_families(db, &mut report, &families);
     let limit = PositionLimit::read(&database, &mut report, &opened.storage);
     log::check_log(&mut report, &opened, high_water_mark);
-    log::check_format_1_log(db, &mut report, path, identity);
+    log::report_rocksdb_log(&mut report, &inspection);
 
     meta::check_meta(&database, &mut report);
     let counts = entries::check_entries(&database, &mut report, &limit);

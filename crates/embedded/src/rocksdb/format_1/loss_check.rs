@@ -13,26 +13,26 @@ use std::{
 use kvstore_storage::OpenError;
 use rocksdb::ErrorKind;
 
-use super::log;
+use super::{log, sequence_mark::acknowledged_sequence};
 use crate::{
-    data_dir::{data_directory::DataDirectory, format_1_mark, open_errors::file_error},
+    data_dir::{data_directory::DataDirectory, open_errors::file_error},
     log::wal::mark::ACCEPT_LOSS_FILE,
     rocksdb::{corruption::data_file_in_error, errors::open_error, options::SharedResources},
 };
 
 /// The parts of RocksDB's log that recovery does not replay.
 #[derive(Default)]
-pub(crate) struct LogRemainder {
+pub(super) struct LogRemainder {
     /// Describes the acknowledged writes that are missing, if any.
-    pub(crate) missing: Option<String>,
+    pub(super) missing: Option<String>,
     /// Torn writes left by a crash.
-    pub(crate) torn: Vec<TornTail>,
+    pub(super) torn: Vec<TornTail>,
 }
 
 /// The tail of a log file that is not replayed.
-pub(crate) struct TornTail {
-    pub(crate) file: PathBuf,
-    pub(crate) from: u64,
+pub(super) struct TornTail {
+    pub(super) file: PathBuf,
+    pub(super) from: u64,
 }
 
 /// Fails if acknowledged writes are missing. Otherwise returns the torn tails that replay will
@@ -59,13 +59,13 @@ pub(super) fn check_no_loss(
 /// Compares a database's log and high-water mark with `recovered`, the last sequence number that
 /// RocksDB recovers. The *high-water mark* is a separate file with the last acknowledged sequence
 /// number, so it reveals a loss even if the log files are gone.
-pub(crate) fn inspect_logs(
+pub(super) fn inspect_logs(
     database: &Path,
     store: &str,
     recovered: u64,
 ) -> io::Result<LogRemainder> {
     let mut found = LogRemainder::default();
-    if let Some(acknowledged) = format_1_mark::acknowledged_sequence(database, store)
+    if let Some(acknowledged) = acknowledged_sequence(database, store)
         && acknowledged > recovered
     {
         found.missing = Some(format!(

@@ -6,7 +6,7 @@
 //! - The [tip](crate::tables::applied_tip::AppliedLogTip) gains the total of those sizes. The tip
 //!   is stored under `POSITION_KEY`, and is written last.
 
-use kvstore_storage::EngineError;
+use kvstore_storage::{EngineError, Position};
 use kvstore_types::{IdempotencyRecord, Key};
 use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 
@@ -45,7 +45,8 @@ pub(super) struct Format1Migration<'a> {
 }
 
 impl Format1Migration<'_> {
-    pub(super) fn run(&self) -> Result<(), EngineError> {
+    /// Returns the position at which the data ends.
+    pub(super) fn run(&self) -> Result<Position, EngineError> {
         let meta = column_family(self.db, META)?;
         let stored_tip = self.db.get_cf(meta, POSITION_KEY).map_err(read_error)?;
         let mut tip = decode_tip(stored_tip.as_deref())?;
@@ -69,7 +70,8 @@ impl Format1Migration<'_> {
 
         // The migration bypasses RocksDB's log, so only a flush makes its writes durable. The flush
         // is atomic, so the new tip becomes durable only together with all earlier writes.
-        flush_and_wait(self.db)
+        flush_and_wait(self.db)?;
+        Ok(tip.position)
     }
 
     /// Rewrites the expiry index record of each entry that has a TTL, so that the record says

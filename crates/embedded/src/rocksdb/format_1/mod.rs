@@ -8,12 +8,16 @@
 //!
 //! The *position record*, which stores the last revision, is rewritten last, and its format shows
 //! whether a migration is needed. An interrupted migration is therefore repeated.
+//!
+//! `kvstore check` must not write, so it reads an unconverted database through `inspection.rs`.
 
 mod fragment;
+mod inspection;
 mod log;
 mod loss_check;
 mod migration;
 mod quarantine;
+mod sequence_mark;
 #[cfg(test)]
 mod tests;
 
@@ -22,11 +26,12 @@ use std::{fs, path::Path};
 use kvstore_storage::{EngineError, OpenError};
 use rocksdb::DB;
 
-pub(crate) use self::loss_check::{TornTail, inspect_logs};
+pub(crate) use self::{inspection::Format1Inspection, sequence_mark::has_mark};
 use self::{
     loss_check::check_no_loss,
     migration::Format1Migration,
     quarantine::{log_quarantine_dir, quarantine_entire_log, quarantine_torn_tails},
+    sequence_mark::convert_mark,
 };
 use super::{
     column_families::{META, column_family},
@@ -134,12 +139,16 @@ pub(crate) fn convert(
     match migration.run() {
         // The migration has found a corrupt file, so the database is served read-only as it is.
         Err(EngineError::Corrupt(_)) if corruption.description().is_some() => Ok(()),
-        converted => converted.map_err(startup_error),
+        Err(error) => Err(startup_error(error)),
+        Ok(position) => {
+            convert_mark(path, directory, position);
+            Ok(())
+        }
     }
 }
 
 /// Returns whether a database uses format 1.
-pub(crate) fn is_format_1(db: &DB) -> Result<bool, EngineError> {
+fn is_format_1(db: &DB) -> Result<bool, EngineError> {
     let position = db.get_cf(column_family(db, META)?, POSITION_KEY).map_err(read_error)?;
     Ok(position.is_some_and(|position| AppliedLogTip::is_format_1(&position)))
 }

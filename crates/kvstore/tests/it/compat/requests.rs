@@ -197,6 +197,7 @@ pub(super) fn send_all(recording: &str, url: &str) {
 /// Returns a copy of a recording that contains only the requests with an idempotency key.
 pub(super) fn idempotent_requests(recording: &str) -> String {
     let exchanges = exchanges(recording);
-    let repeatable = exchanges.iter().filter(|exchange| exchange.with.contains_key("Idempotency-Key"));
+    let repeatable =
+        exchanges.iter().filter(|exchange| exchange.with.contains_key("Idempotency-Key"));
     repeatable.map(RecordedExchange::to_line).collect()
 }

@@ -1,13 +1,11 @@
 //! Tests that exports and imports carry the libraries of Redis functions, or report their loss.
 
 use kvstore_testkit::RedisServer;
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
     monitoring::keys_and_clients::cli,
     redis_protocol::access::{ROOT_TOKEN, authenticate, run_token_command, start_with_root_token},
-    server::collections::request,
     support::{
         libraries::{examples_on, library, load, load_examples, load_pair},
         resp_client::{RespClient, start},

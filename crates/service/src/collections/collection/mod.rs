@@ -15,7 +15,7 @@ mod ranks;
 mod stream;
 
 use bytes::Bytes;
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::StoreError;
 use kvstore_types::{CollectionKind, Key, MediaType, Projection, Ttl};
 
 use super::{

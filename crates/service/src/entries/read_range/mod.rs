@@ -8,7 +8,7 @@ pub(crate) mod previews;
 mod sides;
 
 use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_types::{Consistency, Key, Page, Projection, RangeQuery};
+use kvstore_types::{Consistency, Page, Projection, RangeQuery};
 
 use self::page::read_page;
 use crate::{Permission, ServiceError, Session, collections::FieldTtlListing};

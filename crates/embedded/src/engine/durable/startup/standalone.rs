@@ -15,7 +15,6 @@ use crate::{
     data_dir::{
         TokenPolicy,
         data_directory::DataDirectory,
-        format_1_mark,
         open_errors::{startup_error, unusable},
     },
     engine::durable::database::{DatabaseGeneration, EngineContext},
@@ -92,11 +91,9 @@ struct PossibleLosses {
 fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
     let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
 
-    // A new directory has no mark yet. A directory in the first data format may have a mark that
-    // holds a RocksDB sequence number, which only `format_1_mark` can read.
+    // A new directory has no mark yet.
     if let Err(reason) = &high_water_mark
         && !directory.is_new()
-        && format_1_mark::acknowledged_sequence(path, directory.identity()).is_none()
     {
         tracing::warn!(
             reason,
