@@ -236,3 +236,35 @@ async fn request_counts_once_toward_the_rate_limit() {
         .await
         .problem(400, "bad-json");
 }
+
+#[tokio::test]
+async fn token_needs_a_valid_name_and_lifetime() {
+    let server = start().await;
+    for (name, ttl, pointer) in
+        [("", 60, "/name"), ("a b", 60, "/name"), (&*"n".repeat(65), 60, "/name"), ("a", 0, "/ttl")]
+    {
+        let body = json!({ "name": name, "rights": ["read"], "ttl": ttl }).to_string();
+        let rejected = call(&server, ROOT_TOKEN, "POST", TOKENS, &body).await;
+        rejected.problem(400, "bad-body");
+        assert_eq!(rejected.pointers(), [pointer], "{body}");
+    }
+}
+
+#[tokio::test]
+async fn created_and_listed_token_has_its_expiry_and_rate_limit() {
+    let server = start().await;
+    let body = r#"{"name": "a", "rights": ["read"], "ttl": 60, "requests_per_second": 9}"#;
+    let created = call(&server, ROOT_TOKEN, "POST", TOKENS, body).await.json();
+    let listed = call(&server, ROOT_TOKEN, "GET", TOKENS, "").await.json();
+    for described in [&created, &listed["tokens"][0]] {
+        assert_eq!(described["expires_at"], "2026-11-22T21:01:00.000000Z", "{described}");
+        assert_eq!(described["requests_per_second"], 9, "{described}");
+    }
+}
+
+#[tokio::test]
+async fn leader_probe_needs_no_token() {
+    let server = start().await;
+    let probe = server.get("/kv-store/v1/health/leader/").await;
+    assert_eq!((probe.status, probe.text().as_str()), (200, "leader\n"));
+}

@@ -42,3 +42,12 @@ async fn backup_requires_a_token_and_is_not_shed() {
     server.call("GET", "/kv-store/v1/kv/", &bearer, b"").await.problem(503, "overloaded");
     server.call("GET", BACKUP, &bearer, b"").await.problem(501, "not-supported");
 }
+
+#[tokio::test]
+async fn backup_suggests_a_file_name() {
+    let server = ApiTestServer::start().await;
+    assert_eq!(
+        server.call("HEAD", BACKUP, &[], b"").await.header("content-disposition"),
+        Some(r#"attachment; filename="kvstore-backup.tar""#)
+    );
+}

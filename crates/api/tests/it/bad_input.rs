@@ -328,3 +328,19 @@ async fn wrong_upstash_urls_name_the_right_path_in_the_error_field() {
     }
     assert!(!server.post_json(A, "{}").await.text().contains("Redis"));
 }
+
+#[tokio::test]
+async fn errors_must_not_be_cached() {
+    let server = ApiTestServer::start().await;
+    for (method, path, status) in [
+        ("GET", A, 404),
+        ("DELETE", A, 404),
+        ("POST", A, 405),
+        ("GET", "/kv-store/v1/kv/?limit=0", 400),
+        ("GET", "/nothing", 404),
+    ] {
+        let response = server.call(method, path, &[], b"").await;
+        assert_eq!(response.status, status, "{method} {path}");
+        assert_eq!(response.header("cache-control"), Some("no-store"), "{method} {path}");
+    }
+}

@@ -126,3 +126,12 @@ async fn range_delete_removes_only_keys_in_the_range() {
         .collect();
     assert_eq!(remaining, ["\"a\"", "\"img/2\"", "\"z\""]);
 }
+
+#[tokio::test]
+async fn range_delete_continues_after_its_cursor() {
+    let server = populated_server().await;
+    let deleted =
+        server.call("DELETE", "/kv-store/v1/kv/?prefix=img/&cursor=img/1", &[], b"").await;
+    assert_eq!(deleted.json(), json!({ "deleted": 1, "has_more": false }));
+    assert_eq!(list_all(&server, "prefix=img/&delimiter=/").await, ["img/1"]);
+}

@@ -190,3 +190,11 @@ async fn json_sent_as_a_form_is_rejected_with_a_hint() {
             .contains("--data-binary")
     );
 }
+
+#[tokio::test]
+async fn put_with_an_invalid_media_type_is_rejected() {
+    let server = ApiTestServer::start().await;
+    let rejected = server.call("PUT", A, &[("Content-Type", "nonsense")], b"x").await;
+    rejected.problem(415, "unsupported-media-type");
+    assert_eq!(server.list_all().await["count"], 0);
+}

@@ -415,3 +415,14 @@ async fn range_request_returns_part_of_an_unchanged_value() {
         server.call("GET", &raw, &[("Range", "bytes=0-1"), ("If-None-Match", &etag)], b"").await;
     assert_eq!(cached.status, 304);
 }
+
+#[tokio::test]
+async fn accept_does_not_select_the_raw_value_of_a_text_or_document() {
+    let server = ApiTestServer::start().await;
+    for media in ["text/plain", "text/html", "text/csv", "application/ld+json"] {
+        server.call("PUT", A, &[("Content-Type", media)], b"{}").await;
+        let read = server.call("GET", A, &[("Accept", media)], b"").await;
+        assert_eq!(read.header("content-type"), Some("application/json"), "{media}");
+        assert_eq!(read.json()["key"], "a", "{media}");
+    }
+}

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::{file_names, restore, start_filled_server, with_small_disk},
-    support::running::{ServerProcess, expect_exit, run, text},
+    support::running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 /// Starts a server with data and backs it up. Returns the temporary directory, the running server
@@ -402,4 +402,16 @@ fn every_command_that_refuses_a_directory_names_its_entries() {
         assert!(!output.status.success() && message.contains(expected), "{command:?}: {message}");
     }
     server.stop();
+}
+
+#[test]
+fn data_directory_can_come_from_the_environment() {
+    let (dir, server, backup_dir) = server_with_backup();
+    server.stop();
+
+    let restored = dir.path().join("restored");
+    let mut command = kvstore(&["restore"]);
+    command.arg(&backup_dir).env("KVSTORE_DATA_DIR", &restored);
+    expect_exit(&run(command, b""), 0);
+    assert!(restored.join("IDENTITY").exists());
 }

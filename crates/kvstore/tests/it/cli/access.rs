@@ -142,3 +142,26 @@ fn store_with_tokens_requires_a_root_token_at_startup() {
         text(&output.stderr)
     );
 }
+
+#[test]
+fn token_list_shows_the_expiration_and_the_rate_limit() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &["--token", "first"]);
+    let create =
+        "token create app --rights read,write --prefix a --prefix b --ttl 86400 --rate 100";
+    expect_exit(&client(&server, "first", &create.split(' ').collect::<Vec<_>>()), 0);
+
+    let listed = expect_exit(&client(&server, "first", &["token", "list"]), 0);
+    let fields: Vec<_> = listed.trim_end().split('\t').collect();
+    let ["app", "read,write", "a,b", expiration, "100"] = fields[..] else { panic!("{listed}") };
+    expiration.parse::<jiff::Timestamp>().expect("a time");
+    server.stop();
+}
+
+#[test]
+fn revoking_an_unknown_token_exits_with_2() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &["--token", "first"]);
+    expect_exit(&client(&server, "first", &["token", "revoke", "nobody"]), 2);
+    server.stop();
+}

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::patch_commands::succeeds;
 use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 fn server() -> (ServerProcess, TempDir) {
@@ -297,5 +298,31 @@ fn closed_stdout_pipe_is_not_an_error() {
     let output = run(shell, b"");
     assert!(expect_exit(&output, 0).starts_with("k00000\t"), "{}", text(&output.stderr));
     assert_eq!(text(&output.stderr), "");
+    server.stop();
+}
+
+#[test]
+fn aliases_and_short_options_work_like_the_full_names() {
+    let (server, _dir) = server();
+    for (line, expected) in [
+        ("set a 1", "created \"a\" version 1 revision 1\n"),
+        ("set b1 2", "created \"b1\" version 1 revision 2\n"),
+        ("set b2 3", "created \"b2\" version 1 revision 3\n"),
+        ("ls -p b -n 1", "b1\t2\n"),
+        ("export -p a", "{\"key\":\"a\",\"value\":\"1\"}\n"),
+        ("rm a", "deleted \"a\"\n"),
+        ("del b1", "deleted \"b1\"\n"),
+    ] {
+        assert_eq!(succeeds(&server, line), expected, "{line}");
+    }
+    server.stop();
+}
+
+#[test]
+fn put_stores_the_given_media_type() {
+    let (server, _dir) = server();
+    succeeds(&server, "put page <p> --content-type text/html");
+    let entry: Value = serde_json::from_str(&succeeds(&server, "get page -o json")).expect("JSON");
+    assert_eq!(entry["content_type"], "text/html", "{entry}");
     server.stop();
 }

@@ -132,3 +132,21 @@ fn binary_names_are_shown_as_escapes_and_can_be_addressed() {
     watch.wait().expect("the watch ends");
     server.stop();
 }
+
+#[test]
+fn deleting_a_prefix_needs_confirmation_and_keeps_other_keys() {
+    let (server, _dir) = start(&[]);
+    for line in ["put a/1 v", "put a/2 v", "put b v"] {
+        succeeds(&server, line);
+    }
+
+    expect_stderr(&server, "delete --prefix a/", 2, "would delete 2 keys");
+    expect_stderr(&server, "delete --prefix= --yes", 2, "must not be empty");
+    assert_eq!(succeeds(&server, "count"), "3\n");
+
+    let printed = succeeds(&server, "delete --prefix a/ --yes -o json");
+    let summary: serde_json::Value = serde_json::from_str(&printed).expect("JSON");
+    assert_eq!(summary, serde_json::json!({ "prefix": "a/", "deleted": 2 }));
+    assert_eq!(succeeds(&server, "list -k"), "b\n");
+    server.stop();
+}

@@ -13,6 +13,7 @@ mod local_server;
 mod patch_commands;
 mod progress_bars;
 mod retries;
+mod setting_sources;
 mod signals;
 mod subcommands;
 mod terminal;

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, free_address, kvstore, run, text};
 
 fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
@@ -273,6 +273,52 @@ fn batch_accepts_windows_text_encodings() {
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for input in [text.as_bytes(), &utf_16] {
         assert!(expect_exit(&server.client(&["batch"], input), 0).starts_with("2 items done"));
+    }
+    server.stop();
+}
+
+#[test]
+fn unreachable_server_exits_with_7() {
+    let url = format!("http://{}", free_address());
+    for line in [
+        "put k v",
+        "delete k",
+        "list",
+        "health",
+        "export --retry-for 0",
+        "import - --retry-for 0",
+        "cluster status",
+    ] {
+        let mut command = kvstore(&line.split(' ').collect::<Vec<_>>());
+        command.args(["--url", &url]);
+        let output = run(command, b"{\"key\":\"k\",\"value\":\"v\"}\n");
+        assert_eq!(output.status.code(), Some(7), "{line}: {}", text(&output.stderr));
+    }
+}
+
+#[test]
+fn maintenance_commands_fail_without_their_store() {
+    let dir = TempDir::new().expect("a directory");
+    for (arguments, code) in
+        [(&["migrate"][..], 2), (&["cluster", "recover", "--data-dir", "absent"], 3)]
+    {
+        let mut command = kvstore(arguments);
+        command.current_dir(dir.path());
+        expect_exit(&run(command, b""), code);
+    }
+}
+
+#[test]
+fn decimal_option_overrides_the_separator_that_the_delimiter_implies() {
+    let (server, _dir) = server();
+    expect_exit(&server.client(&["put", "k", "--json", r#"{"n":1.5}"#], b""), 0);
+    for (options, row) in [
+        (["--delimiter", ",", "--decimal", ","], "\nk,\"1,5\","),
+        (["--delimiter", ";", "--decimal", "."], "\nk;1.5;"),
+    ] {
+        let arguments = [["export", "--format", "csv", "--columns"], options].concat();
+        let csv = expect_exit(&server.client(&arguments, b""), 0);
+        assert!(csv.contains(row), "{options:?}: {csv}");
     }
     server.stop();
 }

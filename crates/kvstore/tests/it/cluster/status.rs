@@ -1,6 +1,9 @@
 //! Tests an operator's view of a cluster: `kvstore cluster status`, `kvstore cluster lead`, health,
 //! readiness and metrics.
 
+use serde_json::json;
+use tempfile::TempDir;
+
 use crate::support::{
     cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
@@ -115,4 +118,53 @@ fn cluster_init_rejects_a_short_secret_on_a_non_loopback_address() {
     expect_exit(&rejected, 2);
     assert!(text(&rejected.stderr).contains("fewer than 16 bytes"), "{}", text(&rejected.stderr));
     expect_exit(&init("0123456789abcdef"), 0);
+}
+
+#[test]
+fn health_and_status_describe_every_node_starting_with_the_responding_one() {
+    let nodes = TestCluster::new(3).started(&[]);
+    wait_until_healthy(nodes.server(0));
+    let [leader, follower, _] = nodes.roles();
+    let server = nodes.server(follower);
+    let url = |node: usize| format!("http://{}", nodes.address(node));
+
+    eventually("all nodes are healthy", || server.health("/cluster/healthy_nodes") == 3);
+    for (field, expected) in [
+        ("replication_enabled", json!(true)),
+        ("automatic_failover_enabled", json!(true)),
+        ("total_nodes", json!(3)),
+        ("required_for_quorum", json!(2)),
+        ("has_quorum", json!(true)),
+        ("can_accept_writes", json!(true)),
+        ("leader", json!(url(leader) + "/kv-store/v1")),
+        ("role", json!("follower")),
+        ("nodes/0/url", json!(url(follower) + "/kv-store/v1")),
+        ("nodes/0/role", json!("follower")),
+        ("nodes/0/state", json!("ready")),
+    ] {
+        assert_eq!(server.health(&format!("/cluster/{field}")), expected, "{field}");
+    }
+
+    let id = server.health("/cluster/id");
+    let first_line = format!("{}\t{}\tfollower\t", id.as_str().expect("an ID"), url(follower));
+    assert!(nodes.status(follower).starts_with(&first_line), "{}", nodes.status(follower));
+
+    let is_number = |field: &str| field.parse::<u64>().is_ok();
+    let has_measurements = |line: &&str| {
+        let fields: Vec<_> = line.split('\t').collect();
+        matches!(fields[..], [_, _, _, lag, contact, "ok"] if is_number(lag) && is_number(contact))
+    };
+    eventually("each node has a lag and a time since its last response", || {
+        nodes.status(follower).lines().filter(has_measurements).count() == 3
+    });
+}
+
+#[test]
+fn single_node_does_not_support_listing_members() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    let response = server.http_get("/kv-store/v1/cluster/members/");
+    assert!(response.starts_with("HTTP/1.1 501 "), "{response}");
+    assert!(response.contains("urn:kvstore:problem:not-supported"), "{response}");
+    server.stop();
 }

@@ -165,3 +165,41 @@ fn health_probes_respond() {
     assert_eq!(text(server.http_get("/nothing").as_bytes()).split(' ').nth(1), Some("404"));
     server.stop();
 }
+
+/// The metrics of the storage layer and of admission control, without their prefix `kvstore_`.
+const SINGLE_NODE_METRICS: &str = "applied_revision changes_kept_seconds clock_ahead_seconds \
+    committer_batches_total committer_group_batches committer_groups_total committer_queue_batches \
+    disk_free_bytes engine_background_errors engine_block_cache_bytes \
+    engine_block_cache_pinned_bytes engine_compaction_bytes_total \
+    engine_compaction_read_bytes_total engine_delayed_write_bytes_per_second \
+    engine_flush_bytes_total engine_last_level_read_bytes_total engine_memtable_bytes \
+    engine_pending_compaction_bytes engine_running_compactions engine_running_flushes \
+    engine_stall_microseconds_total engine_table_files_bytes engine_table_readers_bytes \
+    engine_wal_bytes_total engine_wal_size_bytes engine_wal_syncs_total engine_write_stopped \
+    entry_cache_bytes entry_cache_hits_total entry_cache_misses_total idempotency_bytes listeners \
+    reclaimed_entries_total shed_total";
+
+#[test]
+fn single_node_exports_its_metrics_with_the_documented_types() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    // Expired entries are counted only once the server has removed one.
+    expect_exit(&server.client(&["put", "brief", "v", "--ttl", "1"], b""), 0);
+
+    let reference = include_str!("../../../../../docs/reference/metrics.md");
+    for name in SINGLE_NODE_METRICS.split(' ') {
+        let (_, row) = reference.split_once(&format!("| `kvstore_{name}` | ")).expect(name);
+        let (kind, _) = row.split_once(' ').expect("a type");
+        let declaration = format!("# TYPE kvstore_{name} {kind}\n");
+        eventually(&declaration, || server.http_get("/metrics").contains(&declaration));
+    }
+    server.stop();
+}
+
+#[test]
+fn health_names_the_storage_backend() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    assert_eq!(server.health("/storage/backend"), "embedded");
+    server.stop();
+}

@@ -239,3 +239,28 @@ fn unsupported_options_are_logged_without_their_values() {
     assert_eq!(parts.map(|part| log.matches(part).count()), [1, 1, 1, 3], "{log}");
     assert!(!log.to_lowercase().contains("hidden"), "{log}");
 }
+
+#[test]
+fn failed_command_is_a_problem_with_the_redis_error() {
+    let (server, _dir) = start(&[]);
+    RestClient(&server, None).check("", "RPUSH list a", "200");
+    let headers = "Content-Type: application/json\r\n";
+    let response = server.http("POST /kv-store/v1/redis/", headers, r#"["INCR", "list"]"#);
+    for part in [r#""type":"urn:kvstore:problem:command-failed""#, r#""detail":"WRONGTYPE "#] {
+        assert!(response.contains(part), "{part} is not in {response}");
+    }
+}
+
+#[test]
+fn command_line_prints_a_reply_as_lines_or_json() {
+    let (server, _dir) = start(&[]);
+    for (line, code, expected) in [
+        ("redis ZADD board 10 ada -2.5 bob", 0, "2\n"),
+        ("redis ZMSCORE board eve ada", 0, "\n10\n"),
+        ("redis -o json -- ZRANGE board -inf 0 BYSCORE", 0, "{\"result\":[\"bob\"]}\n"),
+        ("redis INCR board", 2, ""),
+    ] {
+        let output = server.client(&line.split(' ').collect::<Vec<_>>(), b"");
+        assert_eq!(expect_exit(&output, code), expected, "{line}");
+    }
+}

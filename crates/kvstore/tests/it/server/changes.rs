@@ -332,3 +332,20 @@ fn watch_exits_when_its_stdout_is_closed() {
     assert!(watch.wait().expect("the watch has exited").success());
     server.stop();
 }
+
+#[test]
+fn limit_ends_a_page_of_changes() {
+    let (server, _storage) = Backend::Embedded.start(&[]);
+    let mut position = cursor(&changes(&server, ""));
+    for key in ["a", "b"] {
+        expect_exit(&server.client(&["put", key, "v"], b""), 0);
+    }
+
+    for key in ["a", "b"] {
+        let page = changes(&server, &format!("cursor={position}&limit=1"));
+        let [change] = &page["changes"].as_array().expect("a list")[..] else { panic!("{page}") };
+        assert_eq!(change["key"], key);
+        position = cursor(&page);
+    }
+    server.stop();
+}

@@ -192,3 +192,35 @@ fn watch_with_initial_prints_existing_entries_first(backend: Backend) {
     watch.wait().expect("the watch exits");
     server.stop();
 }
+
+#[test]
+fn keys_only_omits_the_values_of_existing_entries() {
+    let (server, _storage) = Backend::Embedded.start(&[]);
+    fill(&server, "k", 0..1);
+    let page = changes(&server, "initial=true&keys_only=true");
+    let put = &page["changes"][0];
+    assert!(put["key"] == "k0000" && put.get("value").is_none(), "{page}");
+    server.stop();
+}
+
+#[test]
+fn watch_prints_one_json_object_for_each_change() {
+    let (server, _storage) = Backend::Embedded.start(&[]);
+    expect_exit(&server.client(&["put", "k", "v"], b""), 0);
+    let mut watch = kvstore(&["watch", "--initial", "-o", "json", "--url", &server.url])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    let mut printed = BufReader::new(watch.stdout.take().expect("a pipe"))
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(&line.expect("a line")).expect("JSON"));
+
+    let put = printed.next().expect("a change");
+    assert!(put["type"] == "put" && put["key"] == "k" && put["value"] == "v", "{put}");
+    expect_exit(&server.client(&["delete", "k"], b""), 0);
+    assert_eq!(printed.next(), Some(json!({ "type": "delete", "key": "k", "revision": 2 })));
+
+    watch.kill().expect("the watch is running");
+    watch.wait().expect("the watch exits");
+    server.stop();
+}
