@@ -89,7 +89,7 @@ def _token(wire: Mapping[str, Any]) -> Token:
 def _rights(wire: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "name": wire["name"],
-        "grants": [Grant(grant["rights"], grant["prefixes"]) for grant in wire.get("grants", [wire])],
+        "grants": [Grant(grant["rights"], grant["prefixes"]) for grant in wire["grants"]],
         "expires_at": time_of(wire["expires_at"]) if "expires_at" in wire else None,
         "requests_per_second": wire.get("requests_per_second"),
     }
