@@ -111,7 +111,7 @@ fn start_server(options: &PostgresOptions) -> Result<PostgresServer> {
     options.settings.push(("citus.node_conninfo".into(), "sslmode=disable".into()));
 
     let server = PostgresServer::start(options)
-        .context("Citus must be installed; see examples/citus/README.md")?;
+        .context("Citus must be installed; see docs/operations/citus.md")?;
     server.sql(
         DATABASE,
         "CREATE ROLE kv LOGIN; GRANT ALL ON SCHEMA public TO kv; CREATE EXTENSION citus",

@@ -353,7 +353,7 @@ fn remaining_pages_skip_only_known_examples() {
     assert_examples_work("docs/operations/upgrading.md", true, 0, 0);
     assert_examples_work("docs/reliability.md", true, 0, 1);
     assert_examples_work("docs/benchmarks.md", true, 0, 1);
-    assert_examples_work("docs/operations/pre-release-builds.md", true, 0, 0);
+    assert_examples_work("docs/operations/citus.md", true, 0, 3);
 }
 
 #[test]

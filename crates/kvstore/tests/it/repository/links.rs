@@ -1,4 +1,4 @@
-//! Checks that links between Markdown pages point to existing headings.
+//! Checks that links in Markdown pages point to existing files and headings.
 
 use std::{
     collections::BTreeSet,
@@ -57,22 +57,49 @@ fn link_targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).chain(definition).filter_map(|rest| rest.split([')', ' ']).next())
 }
 
+/// Returns whether a relative link on the page at `path` leads to a file, and to its heading if the
+/// link names one.
+fn resolves(path: &Path, target: &str) -> bool {
+    let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+    let linked = if file.is_empty() { path.to_owned() } else { path.with_file_name(file) };
+    if anchor.is_empty() {
+        return linked.exists();
+    }
+
+    let page = if linked.is_dir() { linked.join("README.md") } else { linked };
+    page.is_file() && anchors(&read(&page)).contains(anchor)
+}
+
 #[test]
-fn relative_links_point_to_existing_headings() {
+fn relative_links_point_to_existing_files_and_headings() {
     let (mut violations, mut checked) = (Vec::new(), 0);
     for path in pages(&root()) {
         let page = read(&path);
         let targets = prose_lines(&page).flat_map(link_targets);
         for target in targets.filter(|target| !target.contains("://") && !target.starts_with('/')) {
-            let Some((file, anchor)) = target.split_once('#') else { continue };
-            let linked = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
-            let linked = if linked.is_dir() { linked.join("README.md") } else { linked };
             checked += 1;
-            if !linked.is_file() || !anchors(&read(&linked)).contains(anchor) {
+            if !resolves(&path, target) {
                 violations.push(format!("{}: {target}", path.display()));
             }
         }
     }
     assert!(checked > 20, "the search is broken, because it found only {checked} links");
-    assert_no_violations(violations, "links to a heading that does not exist");
+    assert_no_violations(violations, "links to a file or heading that does not exist");
+}
+
+#[test]
+fn broken_links_are_recognized() {
+    let page = root().join("docs/releases.md");
+    for (target, expected) in [
+        ("../README.md", true),
+        ("../examples", true),
+        ("../README.md#quick-start", true),
+        ("#versioning-policy", true),
+        ("missing.md", false),
+        ("missing.png", false),
+        ("missing.md#quick-start", false),
+        ("../README.md#missing", false),
+    ] {
+        assert_eq!(resolves(&page, target), expected, "{target}");
+    }
 }
