@@ -24,7 +24,7 @@ fail() { printf '%s\n' "$*" >&2 && exit 1; }
 build=(clang:clang:clang++ libclang-dev libzstd-dev pkg-config:pkg-config g++:cc:c++ binutils:ar make:make
     curl:curl util-linux:flock)
 test=(postgresql pgbouncer:pgbouncer redis-server:redis-server redis-tools:redis-cli openssl:openssl python3
-    util-linux:setpriv)
+    util-linux:setpriv git:git)
 package=(debhelper dpkg-dev python3 python3-venv)
 lint=(git:git python3 python3-venv shellcheck:shellcheck)
 system=(patroni python3-etcd haproxy:haproxy nginx:nginx etcd-server:etcd etcd-client:etcdctl strace:strace

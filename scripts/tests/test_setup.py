@@ -9,7 +9,7 @@ from pathlib import Path
 from programs import ROOT
 
 REAL = "bash sh dirname sed cut sort grep paste comm tee chmod rm env find ln mkdir cat"
-FAKE = "cargo clang++ pkg-config cc c++ ar make curl flock pgbouncer redis-cli openssl setpriv"
+FAKE = "cargo clang++ pkg-config cc c++ ar make curl flock pgbouncer redis-cli openssl setpriv git"
 # The script gets its own system directories, so that it cannot change this machine.
 ISOLATED = """for directory in /usr/sbin /etc/systemd; do mount -t tmpfs none $directory; done
 mkdir -p /etc/systemd/system/multi-user.target.wants

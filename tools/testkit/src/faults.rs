@@ -37,7 +37,7 @@ impl Faults {
         if !self.library.exists() {
             let source = self.library.with_extension("c");
             fs::write(&source, SOURCE)?;
-            let mut compile = Command::new("cc");
+            let mut compile = Command::new(crate::find_program("cc")?);
             compile
                 .args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"])
                 .args([&self.library, &source]);

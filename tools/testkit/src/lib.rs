@@ -50,7 +50,7 @@ pub use pgbouncer::{PgBouncer, PoolMode};
 pub use ports::{free_port, free_ports};
 pub use postgres::{FAKE_CITUS_CATALOG, PostgresOptions, PostgresServer, SyncMode};
 pub use process::ChildProcess;
-pub use programs::find_program;
+pub use programs::{find_program, program};
 pub use prometheus::Prometheus;
 pub use proxy::{Proxy, TrafficDirection, TrafficFlow};
 pub use redis::RedisServer;

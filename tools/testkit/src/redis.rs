@@ -15,6 +15,7 @@ use anyhow::{Context, Result, bail};
 use crate::{
     packages::installed_packages,
     ports::free_port,
+    programs::find_program,
     supervisor::{Signal, SupervisedServer},
     wait::wait_until,
 };
@@ -39,7 +40,7 @@ impl RedisServer {
     /// # Errors
     /// Returns an error if Redis is not installed or fails to start.
     pub fn start(arguments: &[&str]) -> Result<Self> {
-        Self::start_program("redis-server".into(), arguments)
+        Self::start_program(find_program("redis-server")?.display().to_string(), arguments)
     }
 
     /// Like [`Self::start`], but runs Redis 8 instead of the `redis-server` on the `PATH`, which may

@@ -3,7 +3,6 @@
 //! its kvstore tables are dropped before each case.
 
 use std::{
-    process::Command,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -90,13 +89,13 @@ impl ConformanceDatabase {
         #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
         if let Some(url) = std::env::var(DATABASE_URL_VAR).ok().filter(|_| !is_dedicated) {
             let lock = Arc::clone(&EXTERNAL_LOCK).lock_owned().await;
-            let status = Command::new("psql")
+            let status = kvstore_testkit::program("psql")
                 .args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", DROP_TABLES, &url])
                 .status()?;
             if !status.success() {
                 return Err(CaseError::Failed(format!("psql failed on {DATABASE_URL_VAR}")));
             }
-            let counted = Command::new("psql")
+            let counted = kvstore_testkit::program("psql")
                 .args(["-X", "-q", "-A", "-t", "-c", HAS_CITUS, &url])
                 .output()?;
             if counted.stdout.starts_with(b"1") {

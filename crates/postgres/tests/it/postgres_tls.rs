@@ -1,7 +1,7 @@
 //! Tests TLS connections to PostgreSQL, including channel binding and certificates created as the
 //! PostgreSQL manual describes.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use kvstore_postgres::{PostgresConfig, migrate_postgres};
 use kvstore_testkit::{PostgresOptions, PostgresServer, ServerCertificate, TestCa};
@@ -26,7 +26,8 @@ async fn migrate(url: &str) -> Result<usize, String> {
 }
 
 fn openssl(arguments: &[&str]) {
-    let output = Command::new("openssl").args(arguments).output().expect("openssl is installed");
+    let output =
+        kvstore_testkit::program("openssl").args(arguments).output().expect("openssl is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

@@ -78,7 +78,6 @@ impl TestFollower {
             HandshakeSecrets::new("unused", None),
             Arc::new(|_| Box::pin(std::future::pending())),
             DEADLINE,
-            Arc::default(),
         ));
         let network = PeerNetwork {
             peers,

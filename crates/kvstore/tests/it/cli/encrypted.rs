@@ -5,7 +5,6 @@ use std::{
     io::{self, BufRead, BufReader, Write},
     net::{Shutdown, TcpListener, TcpStream},
     path::Path,
-    process::Command,
     sync::mpsc::{self, Receiver},
     thread,
 };
@@ -18,7 +17,7 @@ use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 /// Creates a certificate for `name` with `openssl req -x509`. Such a certificate is self-signed, is
 /// marked as a CA, and has no subject alternative names.
 fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
-    let mut command = Command::new("openssl");
+    let mut command = kvstore_testkit::program("openssl");
     command.args([
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "key.pem", "-out", "cert.pem",
         "-days", "30", "-subj",

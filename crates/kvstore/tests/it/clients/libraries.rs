@@ -54,7 +54,7 @@ fn javascript_client_test_suite_passes() {
 /// Runs the client's change feed tests again, this time on PostgreSQL. They are selected by name.
 #[test]
 fn javascript_client_follows_the_change_feed_on_postgres() {
-    let mut command = Command::new("node");
+    let mut command = kvstore_testkit::program("node");
     command.args(["--test", "--test-reporter=tap", "--test-name-pattern=watch|live list|links"]);
     command.args(["kvstore", "outages", "patterns"].map(|name| format!("test/{name}.test.js")));
     command.current_dir(client_path("js")).env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"));
@@ -90,7 +90,7 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
     let port = free_port().expect("a port");
     let origin = format!("http://127.0.0.1:{port}");
     let server = ServerProcess::start(&dir.path().join("data"), &["--cors-origins", &origin]);
-    let mut file_server = Command::new("python3");
+    let mut file_server = kvstore_testkit::program("python3");
     file_server
         .args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()])
         .current_dir(client_path("js"));

@@ -103,7 +103,7 @@ fn rails_cache_runs_unchanged() {
 #[test]
 fn redis_benchmark_runs_without_an_error() {
     let (server, _dir) = start(&[]);
-    let mut benchmark = Command::new("redis-benchmark");
+    let mut benchmark = kvstore_testkit::program("redis-benchmark");
     benchmark
         .args(["-h", "127.0.0.1", "-p", &port(&server).to_string()])
         .args("-q -n 1600 -c 10 -P 16 -t ping,set,get,incr,mset,hset".split(' '));

@@ -1,11 +1,7 @@
 //! Tests the HAProxy and Prometheus configurations in `examples/cluster` against a cluster that
 //! uses TLS. The tests change only the addresses, paths and scrape interval in those files.
 
-use std::{
-    fs,
-    path::PathBuf,
-    process::{Command, Output},
-};
+use std::{fs, path::PathBuf, process::Output};
 
 use kvstore_testkit::{ChildProcess, Prometheus, TestCa, free_port};
 use tempfile::TempDir;
@@ -92,7 +88,7 @@ fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
         .example("haproxy-tls.cfg", "/etc/haproxy")
         .replace("bind :443", &format!("bind {address}"));
     fs::write(cluster.path("haproxy.cfg"), configuration).expect("writable");
-    let mut haproxy = Command::new("haproxy");
+    let mut haproxy = kvstore_testkit::program("haproxy");
     haproxy.args(["-db", "-f"]).arg(cluster.path("haproxy.cfg"));
     let haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
 

@@ -1,6 +1,6 @@
 //! Tests the example in `examples/application` with a real browser.
 
-use std::{net::TcpStream, path::Path, process::Command};
+use std::{net::TcpStream, path::Path};
 
 use kvstore_testkit::{ChildProcess, free_port};
 
@@ -17,7 +17,7 @@ fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
     let port = free_port().expect("a port");
     let example_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
     let _programs = ["server.js", "worker.js"].map(|name| {
-        let mut command = Command::new("node");
+        let mut command = kvstore_testkit::program("node");
         command
             .arg(example_dir.join(name))
             .env("KVSTORE_URL", &server.url)

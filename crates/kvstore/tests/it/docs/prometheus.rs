@@ -73,7 +73,7 @@ pub(crate) fn is_cluster_or_tls_series(series: &str) -> bool {
 
 #[test]
 fn alert_rules_pass_their_promtool_tests() {
-    let mut promtool = std::process::Command::new("promtool");
+    let mut promtool = kvstore_testkit::program("promtool");
     promtool.args(["test", "rules"]).arg(examples().join("prometheus/alerts.test.yml"));
     expect_exit(&run(promtool, b""), 0);
 }
@@ -150,7 +150,7 @@ fn alerts_and_dashboard_use_only_exported_series() {
 /// Asserts that `promtool` reports no problems in the metrics, except for the legacy names.
 fn lint(response: &str) {
     let metrics = response.split_once("\r\n\r\n").expect("a body").1;
-    let mut promtool = std::process::Command::new("promtool");
+    let mut promtool = kvstore_testkit::program("promtool");
     promtool.args(["check", "metrics"]);
     let output = run(promtool, metrics.as_bytes());
     let report = [text(&output.stdout), text(&output.stderr)].concat();

@@ -94,7 +94,7 @@ impl ExampleDeployment {
     pub(crate) fn leader(&self) -> String {
         let is_leader = |node: &u16| {
             let url = format!("{}/kv-store/v1/health/leader/", self.url(*node));
-            Command::new("curl")
+            kvstore_testkit::program("curl")
                 .args(["-s", "-f", &url])
                 .output()
                 .expect("curl runs")
@@ -215,7 +215,7 @@ async fn assert_keys_are_not_rewritten(example: &ExampleDeployment) {
             "typed",
             &url,
         ];
-        let output = Command::new("curl").args(put).output().expect("curl runs");
+        let output = kvstore_testkit::program("curl").args(put).output().expect("curl runs");
         assert!(output.status.success(), "PUT {url}: {}", text(&output.stdout));
         assert!(
             node.get(&key(name)).await.expect("a response").is_some(),
@@ -226,7 +226,7 @@ async fn assert_keys_are_not_rewritten(example: &ExampleDeployment) {
 
 fn assert_responses_are_not_compressed(example: &ExampleDeployment) {
     let url = format!("{}/kv-store/v1/kv/?limit=1000", example.url(0));
-    let output = Command::new("curl")
+    let output = kvstore_testkit::program("curl")
         .args(["-s", "-i", "-H", "Accept-Encoding: gzip", &url])
         .output()
         .expect("curl runs");
@@ -280,7 +280,7 @@ async fn assert_writes_are_not_retried(example: &ExampleDeployment) {
     eventually("the proxy sends requests to both nodes", || {
         let url = format!("{}/kv-store/v1/nothing/", example.url(0));
         let node = || {
-            let output = Command::new("curl")
+            let output = kvstore_testkit::program("curl")
                 .args(["-s", "-o", "/dev/null", "-D", "-", &url])
                 .output()
                 .expect("curl runs");
@@ -354,7 +354,7 @@ async fn wait_until_writes_succeed(example: &ExampleDeployment) {
 }
 
 fn wait_until_redis_works(example: &ExampleDeployment) {
-    let mut set = Command::new("redis-cli");
+    let mut set = kvstore_testkit::program("redis-cli");
     set.args(["-p", &(example.port + 10).to_string(), "SET", "through-redis", "1"]);
     eventually("three consecutive connections can write", || {
         (0..3).all(|_| set.output().expect("redis-cli runs").stdout == b"OK\n")

@@ -1,7 +1,7 @@
 //! Starts each deployment and requires that a scenario succeeds on it. A scenario receives the Redis
 //! URLs of all nodes.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use kvstore_testkit::Proxy;
 
@@ -55,7 +55,7 @@ fn url(server: &ServerProcess) -> String {
 
 /// A new cluster rejects collections until its leader has seen the version of every member.
 fn accepts_collections(server: &ServerProcess) -> bool {
-    let mut command = Command::new("redis-cli");
+    let mut command = kvstore_testkit::program("redis-cli");
     command.args(["-u", &url(server), "SADD", "probe", "member"]);
     text(&run(command, b"").stdout).trim().parse::<u8>().is_ok()
 }

@@ -1,7 +1,5 @@
 //! Tests `MONITOR`: its lines, its permissions and its limits.
 
-use std::process::Command;
-
 use kvstore_testkit::RedisServer;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -88,7 +86,7 @@ fn a_monitor_sees_only_the_prefixes_that_its_token_can_read() {
         {"rights": ["admin"]},
         {"rights": ["read"], "prefixes": ["app:", "db2:", "pubsub:app."]},
     ]});
-    let mut curl = Command::new("curl");
+    let mut curl = kvstore_testkit::program("curl");
     curl.args(["-sf", "-H", "Authorization: Bearer first-secret", "--json", &grants.to_string()])
         .arg(format!("{}/kv-store/v1/tokens/", server.url));
     let created: Value = serde_json::from_str(&expect_exit(&run(curl, b""), 0)).expect("JSON");

@@ -82,7 +82,7 @@ fn requests_are_served_while_the_log_is_not_being_read() {
         );
         let _unread = (!reader_exits).then_some(log);
 
-        let mut requests = std::process::Command::new("curl");
+        let mut requests = kvstore_testkit::program("curl");
         requests.args([
             "--silent",
             "--show-error",

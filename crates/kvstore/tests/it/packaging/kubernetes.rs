@@ -169,7 +169,7 @@ fn cluster_forms_and_recovers_after_no_pod_was_ready() {
     eventually("a write", || set.succeeds(0, &["put", "k", "v"]));
     let redis_port = set.container()["ports"][1]["containerPort"].to_string();
     let address = &set.pods[0].as_ref().expect("a running pod").address;
-    let mut redis_cli = Command::new("redis-cli");
+    let mut redis_cli = kvstore_testkit::program("redis-cli");
     redis_cli.args(["-h", address, "-p", &redis_port, "GET", "k"]).env("REDISCLI_AUTH", SECRET);
     eventually("a read through the Redis port", || {
         redis_cli.output().expect("redis-cli runs").stdout == b"v\n"

@@ -45,7 +45,7 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
         metric(&other, "kvstore_cache_hits_total") > 0.0
     });
     eventually("reads without a snapshot are served from the cache", || {
-        let mut curl = std::process::Command::new("curl");
+        let mut curl = kvstore_testkit::program("curl");
         curl.args(["-sSf", "--json", r#"{"keys": ["k", "k"]}"#]);
         curl.arg(format!("{}/kv-store/v1/read/?snapshot=false", other.url));
         let before = metric(&other, "kvstore_cache_hits_total");

@@ -1,8 +1,6 @@
 //! Tests that tokens, key prefixes, rate limits and TLS apply to the Redis protocol just as they do
 //! to HTTP.
 
-use std::process::Command;
-
 use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
@@ -225,7 +223,7 @@ fn redis_cli_connects_over_tls() {
         ("KVSTORE_TLS_KEY", key.to_str().expect("UTF-8")),
     ];
     let server = ServerProcess::start_with(&dir.path().join("data"), &LISTEN, &environment);
-    let mut cli = Command::new("redis-cli");
+    let mut cli = kvstore_testkit::program("redis-cli");
     cli.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"])
         .arg(authority.file());
     assert_eq!(

@@ -9,7 +9,7 @@
 
 mod stores;
 
-use std::{fs::File, process::Command};
+use std::fs::File;
 
 use kvstore_testkit::RedisServer;
 
@@ -124,8 +124,10 @@ impl RoundTrip {
         let redis = RedisServer::start(&[]).expect("Redis starts");
         self.run(&self.source, "export @commands --format resp");
         let commands = File::open(self.files.path("commands")).expect("the export");
-        let piped =
-            Command::new("redis-cli").args(["-u", &redis.url(), "--pipe"]).stdin(commands).output();
+        let piped = kvstore_testkit::program("redis-cli")
+            .args(["-u", &redis.url(), "--pipe"])
+            .stdin(commands)
+            .output();
         expect_exit(&piped.expect("redis-cli starts"), 0);
         self.assert_reproduced(redis.port(), "Redis");
         self.assert_loads(

@@ -5,7 +5,6 @@ use std::{
     fs,
     os::unix::fs::symlink,
     path::Path,
-    process::Command,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -156,7 +155,7 @@ fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
     let [leaf, ca_certificate, secret] = [&certificate, &path_string(&authority.file()), &key]
         .map(|file| fs::read_to_string(file).expect("PEM"));
     let openssl = |arguments: &[&str]| {
-        let mut command = Command::new("openssl");
+        let mut command = kvstore_testkit::program("openssl");
         command.args(arguments);
         expect_exit(&run(command, b""), 0)
     };

@@ -97,7 +97,7 @@ fn redis_port_is_served_and_shown_on_the_landing_page() {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(dir.path(), &["--redis-listen", "0"]);
     assert_eq!(RespClient::connect(&server).query("PING"), "+PONG");
-    let mut curl = Command::new("curl");
+    let mut curl = kvstore_testkit::program("curl");
     curl.args(["-s", "--noproxy", "*", "-H", "Accept: text/html", &server.url]);
     let page = expect_exit(&run(curl, b""), 0);
     assert!(page.contains(&format!("redis://127.0.0.1:{}", port(&server))), "{page}");

@@ -48,7 +48,7 @@ fn data_backups_and_restored_stores_are_private_to_their_owner() {
 
 /// Returns a kvstore command that runs without root's capability to bypass file permissions.
 fn without_privileges(arguments: &[&str], directory: &Path) -> Command {
-    let mut command = Command::new("setpriv");
+    let mut command = kvstore_testkit::program("setpriv");
     if getuid().is_root() {
         command.args(["--inh-caps=-all", "--bounding-set=-dac_override,-dac_read_search"]);
     }

@@ -10,7 +10,7 @@ use crate::support::running::{ServerProcess, expect_exit, run, text};
 
 /// Returns a kvstore command in which the system calls `calls` fail with `error`.
 fn with_failing_syscalls(calls: &str, error: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new("strace");
+    let mut command = kvstore_testkit::program("strace");
     // `-D` runs the tracer as a grandchild, so the spawned process is kvstore itself.
     command.args([
         "-D",

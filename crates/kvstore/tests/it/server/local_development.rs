@@ -1,6 +1,6 @@
 //! Tests what a developer sees who runs a server in a terminal, inside a Git checkout.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -31,7 +31,7 @@ fn only_sigterm_waits_for_a_load_balancer() {
 }
 
 fn git(project: &Path, arguments: &[&str]) -> String {
-    let mut command = Command::new("git");
+    let mut command = kvstore_testkit::program("git");
     command.env_clear().current_dir(project).args(arguments);
     expect_exit(&run(command, b""), 0)
 }

@@ -1,6 +1,6 @@
 //! Tests which certificate chains a reload accepts. curl acts as the verifying client.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -85,7 +85,7 @@ impl RenewingServer {
     #[track_caller]
     fn wait_for(&self, path: &str, part: &str) {
         eventually(part, || {
-            let mut curl = Command::new("curl");
+            let mut curl = kvstore_testkit::program("curl");
             curl.current_dir(self.dir.path()).args(["-sS", "--cacert", "ca"]);
             curl.arg(format!("{}{path}", self.server.url));
             expect_exit(&run(curl, b""), 0).contains(part)

@@ -6,7 +6,7 @@ use std::{
     io::{Read, Write},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::Output,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
     time::{Duration, UNIX_EPOCH},
@@ -50,7 +50,7 @@ impl TlsFixture {
 
     /// Runs curl with the test CA as its trusted certificate.
     fn curl(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new("curl");
+        let mut command = kvstore_testkit::program("curl");
         command
             .args(["-sS", "--max-time", "60", "--cacert"])
             .arg(self.authority.file())
@@ -68,7 +68,7 @@ fn issue(authority: &TestCa, dir: &Path) -> (PathBuf, PathBuf) {
 
 /// Connects to the server with `openssl s_client` and returns its output.
 fn s_client(server: &ServerProcess, arguments: &[&str]) -> String {
-    let mut command = Command::new("openssl");
+    let mut command = kvstore_testkit::program("openssl");
     command
         .args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")])
         .args(arguments);
@@ -255,7 +255,7 @@ fn unusable_tls_files_are_reported_with_a_hint() {
     fs::create_dir(&other).expect("a directory");
     let (_, other_key) = issue(&fixture.authority, &other);
     let encrypted_key = fixture.path("sealed.pem");
-    let mut command = Command::new("openssl");
+    let mut command = kvstore_testkit::program("openssl");
     command
         .args(["pkey", "-aes256", "-passout", "pass:secret", "-out"])
         .arg(&encrypted_key)
@@ -355,7 +355,7 @@ fn self_signed_certificate_is_generated_once_and_works_as_ca_file() {
             };
             client(&["put", "k", "v"]);
             assert_eq!(client(&["get", "k"]), "v");
-            let mut curl = Command::new("curl");
+            let mut curl = kvstore_testkit::program("curl");
             curl.args(["-sSf", "--cacert"]).arg(&file).arg(format!("{url}/kv-store/v1/kv/k/"));
             expect_exit(&run(curl, b""), 0);
         }

@@ -19,6 +19,8 @@ use rustix::process::{Pid, Signal, kill_process};
 pub(crate) const DEADLINE: Duration = WAIT_TIMEOUT;
 /// The time limit for one command, which is generous enough for a very busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit code of a shell that cannot find a program.
+const COMMAND_NOT_FOUND: i32 = 127;
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
 /// Servers get long time limits, unless a test of those limits passes these flags.
 pub(crate) const PRODUCTION_LIMITS: [&str; 2] = ["--time-limits", "production"];
@@ -62,6 +64,11 @@ pub(crate) fn run(mut command: Command, stdin: &[u8]) -> Output {
     });
     let output = child.wait_with_output().expect("the command exits");
     drop(finished_sender);
+    assert!(
+        output.status.code() != Some(COMMAND_NOT_FOUND),
+        "a program is not installed; run `make deps-test` or `make deps-system`: {}",
+        text(&output.stderr)
+    );
     watchdog.join().expect("the watchdog thread finishes");
     writer.join().expect("the input is written");
     output

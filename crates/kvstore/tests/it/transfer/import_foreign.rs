@@ -32,7 +32,7 @@ pub(crate) fn redis(dir: &Path) -> (ChildProcess, u16) {
 }
 
 pub(crate) fn redis_cli(port: u16, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
-    let mut command = Command::new("redis-cli");
+    let mut command = kvstore_testkit::program("redis-cli");
     command.args(["-p", &port.to_string()]).args(arguments);
     run(command, stdin).stdout
 }
@@ -152,7 +152,7 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
 }
 
 fn etcdctl(endpoint: &str, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
-    let mut command = Command::new("etcdctl");
+    let mut command = kvstore_testkit::program("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments);
     run(command, stdin).stdout
 }

@@ -4,7 +4,7 @@
 //! `tests/spreadsheet/` contains each export and the version that LibreOffice saved.
 //! `make test-spreadsheet` regenerates both with the real program.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{fs, path::PathBuf};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -71,7 +71,7 @@ fn libreoffice_opens_sums_and_saves_each_variant() {
     for (name, options, delimiter, language) in VARIANTS {
         let resaved = |csv: &str| {
             fs::write(dir.path().join("table.csv"), csv).expect("a file");
-            let mut office = Command::new("soffice");
+            let mut office = kvstore_testkit::program("soffice");
             office
                 .current_dir(dir.path())
                 .env("LC_ALL", format!("{}.UTF-8", language.replace('-', "_")));

@@ -106,7 +106,7 @@ const WORKERS: [&str; 4] = [
 /// Starts the example in front of the first three nodes. Returns it with its HTTP and Redis addresses.
 fn start_haproxy(harness: &TestCluster) -> (ChildProcess, String, String) {
     let (http, redis) = (free_address(), free_address());
-    let mut haproxy = Command::new("haproxy");
+    let mut haproxy = kvstore_testkit::program("haproxy");
     haproxy.args(["-db", "-f"]).arg(examples().join("haproxy/haproxy.cfg"));
     haproxy.env("FRONT", &http).env("REDIS_FRONT", &redis);
     for node in ALL {
@@ -203,7 +203,7 @@ fn haproxy_ends_the_http_requests_of_a_frozen_node() {
     let [_, follower, _] = harness.roles();
     let (_haproxy, front, _) = start_haproxy(&harness);
     harness.server(follower).signal(Signal::STOP);
-    let mut curl = Command::new("curl");
+    let mut curl = kvstore_testkit::program("curl");
     curl.args(["--silent", "--parallel", "--parallel-immediate", "--output", "/dev/null"]);
     curl.args(["--max-time", &DEADLINE.as_secs().to_string()]);
     curl.args(["--write-out", "%{http_code} after %{time_total} s\n"]);

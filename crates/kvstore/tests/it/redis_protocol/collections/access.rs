@@ -1,7 +1,7 @@
 //! Tests collections with tokens and TLS. Also tests that no client can see or change the internal
 //! entries (parts) in which a paged collection is stored.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use kvstore_testkit::TestCa;
 use tempfile::TempDir;
@@ -176,7 +176,7 @@ fn blocking_commands_work_over_tls() {
     ];
     let server = ServerProcess::start_with(&dir.path().join("data"), &LISTEN, &environment);
     let cli = |line: &str| {
-        let mut command = Command::new("redis-cli");
+        let mut command = kvstore_testkit::program("redis-cli");
         command.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"]);
         command.arg(authority.file()).args(line.split(' '));
         command

@@ -1,7 +1,7 @@
 //! Tests replies that the differential tests do not cover, either because their random commands
 //! rarely produce them or because the installed Redis 7.0 replies differently from Redis 7.2.
 
-use std::{collections::BTreeSet, process::Command};
+use std::collections::BTreeSet;
 
 use kvstore_testkit::RedisServer;
 
@@ -158,7 +158,7 @@ fn scans_miss_no_member_while_others_are_removed_and_added() {
 #[test]
 fn redis_benchmark_completes_its_default_tests() {
     let (server, _dir) = start(&[]);
-    let mut benchmark = Command::new("redis-benchmark");
+    let mut benchmark = kvstore_testkit::program("redis-benchmark");
     benchmark.args(["-h", "127.0.0.1", "-p", &port(&server).to_string()]);
     benchmark.args("-q -n 200 -c 10".split(' '));
     let output = run(benchmark, b"");
