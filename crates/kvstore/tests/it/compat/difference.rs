@@ -3,9 +3,14 @@
 
 use serde_json::Value;
 
+use crate::docs::readme::normalized;
+
 /// Appends to `found` the path of every part of a JSON value that was removed or changed.
 pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) {
     match (recorded, current) {
+        // Times, cursors and request IDs differ between the runs that share a recording.
+        (Value::String(recorded), Value::String(current))
+            if normalized(recorded) == normalized(current) => {}
         (Value::Object(recorded), Value::Object(current)) => {
             for (name, recorded) in recorded {
                 let path = format!("{path}/{name}");

@@ -158,7 +158,7 @@ impl DocSandbox {
 
 /// Replaces the parts of the output that vary between runs: timestamps, request IDs, store IDs,
 /// sizes, durations and ports.
-pub(super) fn normalized(printed: &str) -> String {
+pub(crate) fn normalized(printed: &str) -> String {
     let mut normalized = String::new();
     let mut rest = printed.trim_end();
     while let Some(first) = rest.chars().next() {
