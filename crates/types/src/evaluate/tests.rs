@@ -252,7 +252,8 @@ fn retry_is_replayed_only_with_the_same_media_type() {
     for first in media_types {
         let record = evaluate(&batch(first), &[None], None, REVISION, STAMP).record;
         for second in media_types {
-            let retry = evaluate(&batch(second), &[None], record.as_ref(), Revision(60), STAMP);
+            let retried = batch(second);
+            let retry = evaluate(&retried, &[None], record.as_ref(), Revision(60), STAMP);
             let is_expected = if first == second {
                 matches!(retry.outcome, Outcome::Applied(Applied { replayed: true, .. }))
             } else {

@@ -1,6 +1,5 @@
 //! Tests the checker with short histories.
 
-use super::commands;
 use super::episode::{CallOutcome, ModelCall, ModelOperation, Route};
 use super::verdict::check;
 
