@@ -1,4 +1,4 @@
-//! Formats and parses timestamps with jiff. JSON uses RFC 3339 with six decimal places, and headers
+//! Formats and parses timestamps. JSON uses RFC 3339 with six decimal places, and headers
 //! use HTTP dates.
 
 use std::ops::Range;
@@ -63,13 +63,7 @@ pub(crate) fn http_date_now() -> String {
 
 /// Parses an HTTP date in any of its three formats (RFC 9110, 5.6.7).
 pub(crate) fn parse_http_date(text: &str) -> Option<Timestamp> {
-    let formats =
-        ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let date = formats
-        .iter()
-        .find_map(|format| jiff::fmt::strtime::parse(format, text).ok()?.to_datetime().ok())?;
-
-    let instant = Offset::UTC.to_timestamp(date).ok()?;
+    let instant = jiff::Timestamp::try_from(httpdate::parse_http_date(text).ok()?).ok()?;
     Some(Timestamp::from_micros(instant.as_microsecond()))
 }
 

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use reqwest::Proxy;
 use url::{Host, Url};
 
@@ -101,36 +102,10 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
 
 /// Returns whether `address` is in `network`, which is a single address or uses CIDR notation.
 fn is_in_network(address: IpAddr, network: &str) -> bool {
-    let (network, prefix_digits) = match network.split_once('/') {
-        Some((network, digits)) => (network, Some(digits)),
-        None => (network, None),
-    };
-    let Ok(network) = network.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
-
-    let (address, width) = address_bits(address);
-    let (network, network_width) = address_bits(network);
-    if width != network_width {
-        return false;
-    }
-
-    let prefix_length = match prefix_digits {
-        Some(digits) => digits.parse::<u32>().ok(),
-        None => Some(width),
-    };
-    let Some(host_bits) = prefix_length.and_then(|length| width.checked_sub(length)) else {
-        return false;
-    };
-
-    // The shift overflows only for an IPv6 prefix of length 0, which matches every address.
-    let differing_prefix_bits = (address ^ network).checked_shr(host_bits).unwrap_or(0);
-    differing_prefix_bits == 0
-}
-
-/// Returns an IP address as an integer, and its width in bits.
-fn address_bits(address: IpAddr) -> (u128, u32) {
-    match address {
-        IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
-        IpAddr::V6(address) => (address.to_bits(), 128),
+    let network = network.replace(['[', ']'], "");
+    match network.parse::<IpNet>() {
+        Ok(network) => network.contains(&address),
+        Err(_) => network.parse() == Ok(address),
     }
 }
 

@@ -7,7 +7,6 @@ mod any_name;
 mod errors;
 mod pinned_certificate;
 mod policy;
-mod subject;
 mod verifier;
 
 use std::{io, path::Path, sync::Arc};

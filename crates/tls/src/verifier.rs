@@ -17,12 +17,15 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
+use x509_cert::{
+    Certificate,
+    der::{Decode, oid::db::rfc4519::COMMON_NAME},
+};
 
 use crate::{
     build_root_store, load_certificates, load_system_roots,
     policy::{CertificatePolicy, with_policy},
     provider,
-    subject::common_name,
 };
 
 /// The source of trusted certificates.
@@ -152,6 +155,14 @@ fn verify_name(
         })) if presented.is_empty() => verify_common_name(certificate, expected),
         Err(error) => Err(error),
     }
+}
+
+/// Returns the last common name of the subject, which is the most specific one.
+fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = Certificate::from_der(certificate).ok()?;
+    let attributes = parsed.tbs_certificate().subject().iter();
+    let name = attributes.filter(|attribute| attribute.oid == COMMON_NAME).last()?;
+    String::from_utf8(name.value.value().to_vec()).ok()
 }
 
 fn verify_common_name(

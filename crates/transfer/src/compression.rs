@@ -10,7 +10,6 @@ use std::{
 };
 
 use flate2::{bufread::MultiGzDecoder, write::GzEncoder};
-use zstd_safe::{CCtx, CParameter, DCtx, DParameter, InBuffer, OutBuffer};
 
 /// The buffer size for decompression.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -63,14 +62,18 @@ impl Compression {
         self,
         inner: Box<dyn BufRead + Send>,
     ) -> io::Result<Box<dyn BufRead + Send>> {
-        Ok(match self {
-            Self::None => inner,
-            Self::Gzip => Box::new(BufReader::with_capacity(
-                CHUNK_BYTES,
-                GzipReader(MultiGzDecoder::new(inner)),
-            )),
-            Self::Zstd => Box::new(BufReader::with_capacity(CHUNK_BYTES, ZstdReader::new(inner)?)),
-        })
+        let decoder: Box<dyn Read + Send> = match self {
+            Self::None => return Ok(inner),
+            Self::Gzip => Box::new(MultiGzDecoder::new(inner)),
+            Self::Zstd => {
+                let mut decoder = zstd::Decoder::with_buffer(inner)?;
+                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+                Box::new(decoder)
+            }
+        };
+
+        let reader = Decompressor { decoder, compression: self };
+        Ok(Box::new(BufReader::with_capacity(CHUNK_BYTES, reader)))
     }
 
     /// Compresses bytes into one complete gzip member or zstd frame. A concatenation of these is a
@@ -84,75 +87,32 @@ impl Compression {
                 encoder.finish()
             }
             Self::Zstd => {
-                let mut context = CCtx::create();
-                context
-                    .set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL))
-                    .map_err(zstd_error)?;
-                context.set_parameter(CParameter::ChecksumFlag(true)).map_err(zstd_error)?;
-
-                let mut compressed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
-                context.compress2(&mut compressed, bytes).map_err(zstd_error)?;
-                Ok(compressed)
+                let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
+                compressor.include_checksum(true)?;
+                compressor.compress(bytes)
             }
         }
     }
 }
 
-struct GzipReader<R>(MultiGzDecoder<R>);
+/// A reader that explains the errors of a decoder.
+struct Decompressor {
+    decoder: Box<dyn Read + Send>,
+    compression: Compression,
+}
 
-impl<R: BufRead> Read for GzipReader<R> {
+impl Read for Decompressor {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.0.read(out).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => truncated("gzip"),
-            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => corrupt("gzip", &error),
-            _ => error,
+        self.decoder.read(out).map_err(|error| {
+            let is_from_file = error.raw_os_error().is_some();
+            if is_from_file {
+                error
+            } else if error.kind() == io::ErrorKind::UnexpectedEof {
+                truncated(self.compression.as_str())
+            } else {
+                corrupt(self.compression.as_str(), &error)
+            }
         })
-    }
-}
-
-struct ZstdReader<R> {
-    inner: R,
-    context: DCtx<'static>,
-    /// Whether a frame has started but not ended. If the input ends then, it is truncated.
-    in_frame: bool,
-}
-
-impl<R> ZstdReader<R> {
-    fn new(inner: R) -> io::Result<Self> {
-        let mut context = DCtx::create();
-        context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(zstd_error)?;
-        Ok(Self { inner, context, in_frame: false })
-    }
-}
-
-impl<R: BufRead> Read for ZstdReader<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let input = self.inner.fill_buf()?;
-            let at_end = input.is_empty();
-            if at_end && !self.in_frame {
-                return Ok(0);
-            }
-
-            let mut source = InBuffer::around(input);
-            let mut target = OutBuffer::around(out);
-            let remaining_hint =
-                self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
-            let written = target.pos();
-            let consumed = source.pos();
-            self.inner.consume(consumed);
-            // A result of 0 means that a frame ended and all of its output has been returned.
-            self.in_frame = remaining_hint != 0;
-
-            // Returning 0 would signal the end of the file, so continue if the input so far has
-            // produced no output.
-            if written > 0 || out.is_empty() {
-                return Ok(written);
-            }
-            if at_end && self.in_frame {
-                return Err(truncated("zstd"));
-            }
-        }
     }
 }
 
@@ -164,15 +124,11 @@ fn truncated(kind: &str) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, text)
 }
 
-fn corrupt(kind: &str, reason: &impl std::fmt::Display) -> io::Error {
+fn corrupt(kind: &str, reason: &io::Error) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("the {kind} data is corrupt ({reason}); create or download the file again"),
     )
-}
-
-fn zstd_error(code: usize) -> io::Error {
-    corrupt("zstd", &zstd_safe::get_error_name(code))
 }
 
 #[cfg(test)]

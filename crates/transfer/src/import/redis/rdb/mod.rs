@@ -1,7 +1,6 @@
 //! Reads the RDB files of Redis and Valkey as a stream. This module handles the header, the records
 //! between the keys and the checksum.
 
-mod checksum;
 mod collection;
 mod expiring_hash;
 mod listpack;

@@ -3,8 +3,9 @@
 use std::io::{BufRead, ErrorKind};
 
 use anyhow::{Context, Result, anyhow, bail};
+use crc_fast::{CrcAlgorithm, Digest};
 
-use super::{checksum::extend_checksum, lzf};
+use super::lzf;
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 // The encodings of a number, by its first byte. The two short encodings have a range of first
@@ -29,7 +30,7 @@ pub(super) fn corrupt(offset: u64, cause: &str) -> anyhow::Error {
 pub(super) struct RdbReader<'a> {
     input: &'a mut dyn BufRead,
     offset: u64,
-    checksum: u64,
+    checksum: Digest,
 }
 
 /// A string that was read only if it is within the size limit.
@@ -56,7 +57,7 @@ enum RdbStringHeader {
 
 impl<'a> RdbReader<'a> {
     pub(super) fn new(input: &'a mut dyn BufRead) -> Self {
-        Self { input, offset: 0, checksum: 0 }
+        Self { input, offset: 0, checksum: Digest::new(CrcAlgorithm::Crc64Redis) }
     }
 
     pub(super) fn offset(&self) -> u64 {
@@ -65,7 +66,7 @@ impl<'a> RdbReader<'a> {
 
     /// Returns the checksum of all bytes before the offset.
     pub(super) fn checksum(&self) -> u64 {
-        self.checksum
+        self.checksum.finalize()
     }
 
     pub(super) fn is_at_end(&mut self) -> Result<bool> {
@@ -222,7 +223,7 @@ impl<'a> RdbReader<'a> {
             let wanted = usize::try_from(count).unwrap_or(usize::MAX);
             let chunk = buffer.get(..wanted).unwrap_or(buffer);
 
-            self.checksum = extend_checksum(self.checksum, chunk);
+            self.checksum.update(chunk);
             receive(chunk);
 
             let size = chunk.len();
