@@ -8,7 +8,7 @@
 //! The first line of a collection has `replace`, so importing a file twice has the same result as
 //! importing it once. The last line of a stream has `last_id`. Every line has the expiry time, so
 //! even a partly imported collection expires when the original does. The lines have no `value` and
-//! no `revision`, so kvstore versions that predate collections reject them.
+//! no `revision`, so they cannot be mistaken for ordinary items.
 
 use kvstore_types::{CollectionKind, GroupRecord, Key};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! `{"function_library":"#!lua name=jobs\nredis.register_function(...)"}`
 //!
-//! The line has no `key`, so kvstore versions that predate functions reject it.
+//! The line has no `key`, so it cannot be mistaken for an item.
 
 use serde::{Deserialize, Serialize};
 

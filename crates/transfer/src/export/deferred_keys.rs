@@ -9,7 +9,7 @@
 //!
 //! An export with metadata must also write the small hashes with field TTLs last. The file holds
 //! their finished lines, so that they need no further requests. A block of lines starts with NUL and
-//! its length as a big-endian `u32`. Earlier versions reject that as an empty key.
+//! its length as a big-endian `u32`. No key starts with NUL, because a key cannot be empty.
 
 use std::{
     ffi::CStr,
