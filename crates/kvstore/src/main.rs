@@ -35,12 +35,16 @@ fn main() -> ! {
 }
 
 fn run() -> Exit {
+    if let Err(error) = settings::check_environment() {
+        return error::report(&error);
+    }
+
     let parsed = settings::with_path_expansion(commands::command())
         .try_get_matches()
         .and_then(|matches| Ok((commands::Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return error::report_usage(&settings::with_shell_syntax_tip(error)),
+        Err(error) => return error::report_usage(&error),
     };
 
     let report = if commands::wants_json(&matches) { error::report_json } else { error::report };

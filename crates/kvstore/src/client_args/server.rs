@@ -2,15 +2,12 @@
 //! subcommands create their client.
 
 use std::{
-    io::{self, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use anyhow::bail;
 use clap::Args;
 use kvstore_client::{Client, ClientOptions, HttpsProxy, Retries};
-use kvstore_text::ShellSyntax;
 use kvstore_types::{IdempotencyKey, Key, limits};
 
 use super::{hints::explain, local_credentials};
@@ -75,10 +72,15 @@ pub(crate) struct ServerArgs {
 
 impl ServerArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        self.check_shell_syntax()?;
+        settings::check_literal("the server's URL (--url, KVSTORE_URL)", self.url.trim())?;
+
+        let token = self.token();
+        if let Some(token) = &token {
+            settings::check_token("the token (--token, KVSTORE_TOKEN)", token)?;
+        }
 
         let mut options = ClientOptions {
-            token: self.token(),
+            token,
             timeout: self.timeout(),
             ca_file: self.ca_file.clone(),
             certificate: None,
@@ -93,26 +95,6 @@ impl ServerArgs {
         let client = Client::with_options(&self.url, &options).map_err(explain)?;
         let retries = self.retries.map_or(Retries::UntilTimeout, Retries::AtMost);
         Ok(client.with_retries(retries))
-    }
-
-    /// Reports unexpanded shell syntax in the URL or the token, and invisible characters in the
-    /// token. Without this check, the command would only report an unknown host or an invalid
-    /// token.
-    fn check_shell_syntax(&self) -> anyhow::Result<()> {
-        if let Some(syntax) = ShellSyntax::find(&self.url) {
-            bail!("the server's URL (--url, KVSTORE_URL) {syntax}; {}", syntax.advice());
-        }
-
-        let token = self.token.as_deref().unwrap_or_default();
-        if let Some(character) = settings::invisible_character(token) {
-            bail!("the token (--token, KVSTORE_TOKEN) contains {character}; remove it");
-        }
-
-        if let Some(warning) = settings::secret_warning("the token", token) {
-            writeln!(io::stderr(), "warning: {warning}")?;
-        }
-
-        Ok(())
     }
 
     /// Returns `--token`, or else the root token of the local server. An empty token means none.

@@ -41,8 +41,8 @@ const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
  - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, \
  `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or `KVSTORE_DATABASE_URL` is an error, because \
  ignoring it could disable authentication or serve the wrong store.\n\
- - In a path, a leading `~` means the home directory. Other [shell \
- syntax](limits.md#shell-syntax-in-settings), such as `$HOME`, is rejected.\n\
+ - In a path, a leading `~` means the home directory. A directory or a secret that is \
+ [clearly a mistake](limits.md#mistakes-in-settings), such as `$HOME` or `${TOKEN}`, is refused.\n\
  - The server warns about unknown variables that start with `KVSTORE_`.\n\
  - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service \
  address such as `tcp://10.96.0.12:8000`. Set `enableServiceLinks: false` in the pod \

@@ -8,7 +8,7 @@ use kvstore_objects::{ArchiveLocation, AwsSettings};
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 use serde::{Deserialize, Serialize};
 
-use super::{StorageBackend, flags::BACKUP, mistakes::warnings::value_warning};
+use super::{StorageBackend, flags::BACKUP};
 use crate::duration::parse_seconds;
 
 const HOUR_SECONDS: u64 = 3_600;
@@ -115,14 +115,4 @@ impl ArchiveSettings {
 #[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn aws_settings() -> AwsSettings {
     AwsSettings::from_variables(|name| std::env::var(name).ok())
-}
-
-/// Returns a warning for each AWS variable that contains shell syntax.
-#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
-pub(super) fn aws_variable_warnings() -> Vec<String> {
-    let warnings = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
-        value_warning(name, value.to_str()?)
-    });
-    warnings.collect()
 }

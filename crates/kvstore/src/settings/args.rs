@@ -42,15 +42,15 @@ impl SettingsArgs {
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
 
-        let mut settings = self
-            .merged(with_path_expansion)
-            .map_err(|error| self.parsed.explain_stray_text(error))?;
-        Self::validate(&mut settings).map_err(|error| settings.explain_stray_text(error))?;
+        let mut settings = self.merged(with_path_expansion)?;
+        settings.log = log_filter::parse(&settings.log)?;
+        settings.read_token_file()?;
+        settings.check()?;
         Ok(settings)
     }
 
-    /// Merges the defaults, the settings file, and the flags and variables. `expand_paths` decides
-    /// how shell syntax in the file's paths is handled.
+    /// Merges the defaults, the settings file, and the flags and variables. `expand_paths` installs
+    /// the parsers for the file's paths.
     pub(super) fn merged(
         &self,
         expand_paths: fn(Command) -> Command,
@@ -77,13 +77,6 @@ impl SettingsArgs {
         }
 
         Ok(settings.normalized())
-    }
-
-    fn validate(settings: &mut ServerSettings) -> anyhow::Result<()> {
-        settings.check_shell_syntax()?;
-        settings.log = log_filter::parse(&settings.log)?;
-        settings.read_token_file()?;
-        settings.check()
     }
 
     pub(super) fn file(&self) -> Option<&Path> {

@@ -22,10 +22,6 @@ pub(crate) struct CacheSettings {
     /// PEM file with the CA certificates for `rediss://` [default: the system's CA certificates]
     #[arg(long, env = "KVSTORE_REDIS_CA_FILE", value_name = "FILE", help_heading = CACHE)]
     redis_ca_file: Option<PathBuf>,
-
-    /// Obsolete cache mode, which is accepted for compatibility and ignored
-    #[arg(long, env = "KVSTORE_CACHE", value_name = "MODE", hide = true, help_heading = CACHE)]
-    cache: Option<String>,
 }
 
 impl CacheSettings {
@@ -36,22 +32,8 @@ impl CacheSettings {
         Some(CacheConfig { ca_file: self.redis_ca_file.clone(), ..CacheConfig::new(url) })
     }
 
-    /// Returns a message for each of these settings that has no effect.
-    pub(super) fn warnings(&self, storage: StorageBackend) -> Vec<String> {
-        let mut warnings = Vec::new();
-        warnings.extend(self.unused_redis_warning(storage).map(str::to_owned));
-
-        if self.cache.is_some() {
-            warnings.push(
-                "ignoring the cache mode setting because only one mode exists, which earlier \
-                 versions called `fenced`; remove the setting"
-                    .to_owned(),
-            );
-        }
-        warnings
-    }
-
-    fn unused_redis_warning(&self, storage: StorageBackend) -> Option<&'static str> {
+    /// Returns a message if one of these settings has no effect.
+    pub(super) fn unused_warning(&self, storage: StorageBackend) -> Option<&'static str> {
         let url = self.redis_url.as_deref().unwrap_or_default();
         let is_embedded = match storage {
             StorageBackend::Embedded => true,

@@ -7,7 +7,7 @@ use kvstore_storage::OpenError;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
-use super::{StorageBackend, flags::POSTGRES};
+use super::{StorageBackend, flags::POSTGRES, mistakes::check_secret};
 
 /// Which database the server uses, and how it connects.
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -155,22 +155,14 @@ impl DatabaseSettings {
         }
     }
 
-    /// Returns the name and value of each setting in which shell syntax is always an error.
-    pub(super) fn literal_values(&self) -> [(&'static str, Option<&str>); 4] {
-        // Check the URL only if it starts with shell syntax, because its password may contain any
-        // character.
-        let database_url = self.database_url.as_deref();
-        let unusable_url = database_url.filter(|url| url.starts_with(['"', '\'', '$', '%', '`']));
-
-        [
-            ("database_url", unusable_url),
-            ("database_pooling", Some(&*self.database_pooling)),
-            ("postgres_host", self.postgres_host.as_deref()),
-            ("postgres_sslmode", self.postgres_sslmode.as_deref()),
-        ]
+    pub(super) fn host(&self) -> Option<&str> {
+        self.postgres_host.as_deref()
     }
 
     pub(super) fn check(&self, storage: StorageBackend) -> anyhow::Result<()> {
+        // Only the URL as a whole is checked, so its password is used literally.
+        check_secret("database_url", self.database_url.as_deref().unwrap_or_default().trim())?;
+
         ensure!(
             self.database_connections >= 2,
             "database_connections is {}; it must be at least 2",

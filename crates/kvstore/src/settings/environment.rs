@@ -1,7 +1,8 @@
-//! Handles environment variables that are unknown, empty, or set by other programs.
+//! Handles environment variables that are unknown, empty, joined, or set by other programs.
 
 use std::ffi::OsString;
 
+use anyhow::ensure;
 use clap::{Arg, Args, Command};
 
 use super::ServerSettings;
@@ -33,6 +34,32 @@ pub(crate) fn without_ignored_variable(argument: Arg) -> Arg {
         .and_then(|name| name.to_str())
         .is_some_and(|name| is_set_to_empty(name) || is_set_by_kubernetes(name));
     if is_ignored { argument.env(None) } else { argument }
+}
+
+/// Refuses a variable whose value runs on into another one, as in an env file with CR line endings.
+/// Any later message about that value would show the other variable, which may be a secret.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
+pub(crate) fn check_environment() -> anyhow::Result<()> {
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let runs_on = value.to_string_lossy().split_whitespace().skip(1).any(is_assignment);
+        // Another system's password is used literally.
+        if runs_on && name != "POSTGRES_PASSWORD" {
+            ensure!(
+                !is_known_variable(&name, &ServerSettings::augment_args(Command::new("settings"))),
+                "{name} runs on into another variable; put each variable on its own line, and \
+                 save env files with LF line endings"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the text starts like `KVSTORE_TOKEN=`.
+fn is_assignment(text: &str) -> bool {
+    text.split_once('=').is_some_and(|(name, _)| {
+        name.contains('_') && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
+    })
 }
 
 /// Returns whether a variable is set to an empty string.

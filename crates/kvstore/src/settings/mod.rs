@@ -33,16 +33,16 @@ pub(crate) use self::{
     args::SettingsArgs,
     database::MigrateSetting,
     environment::{
-        find_unknown_variables, https_proxy, journal_stream, notify_socket,
+        check_environment, find_unknown_variables, https_proxy, journal_stream, notify_socket,
         without_ignored_variable,
     },
     flags::ServerSettings,
     listen::{RedisListen, local_client_address},
     local_server::LocalServer,
-    mistakes::{usage_tips::with_shell_syntax_tip, warnings::secret_warning},
+    mistakes::{check_literal, check_secret},
     origin::{EffectiveSetting, explain},
     paths::with_path_expansion,
-    token::{invisible_character, read_token},
+    token::{check_token, read_token},
 };
 use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 
@@ -98,6 +98,7 @@ impl ServerSettings {
 
     /// Validates the settings.
     fn check(&self) -> anyhow::Result<()> {
+        self.check_addresses()?;
         self.database.check(self.storage)?;
         self.database.check_routing(self.storage, self.cache.config().is_some())?;
         self.tls.check()?;
@@ -110,8 +111,22 @@ impl ServerSettings {
         self.check_request_limits()?;
         self.check_disk_limits()?;
         self.check_election_timeout()?;
-        self.check_token()?;
+        self.check_secrets()?;
         self.check_listeners()
+    }
+
+    /// A URL accepts quotes and placeholders in its host name, so the server would start with them
+    /// and then wait for that host.
+    fn check_addresses(&self) -> anyhow::Result<()> {
+        let addresses = [
+            ("replica_nodes", self.replica_nodes.as_deref()),
+            ("node_url", self.node_url.as_deref()),
+            ("postgres_host", self.database.host()),
+        ];
+        for (name, address) in addresses {
+            check_literal(name, address.unwrap_or_default().trim())?;
+        }
+        Ok(())
     }
 
     fn check_memory_budget(&self) -> anyhow::Result<()> {

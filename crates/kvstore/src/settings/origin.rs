@@ -7,10 +7,7 @@ use clap::{Arg, Args, Command, parser::ValueSource};
 use figment::value::Dict;
 use serde_json::Value;
 
-use super::{
-    ServerSettings, SettingsArgs, file, mistakes::stray_text::before_next_setting,
-    paths::with_path_expansion,
-};
+use super::{ServerSettings, SettingsArgs, file, paths::with_path_expansion};
 
 /// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
@@ -114,20 +111,14 @@ fn origin_of(argument: &Arg, args: &SettingsArgs, file_settings: &Dict) -> Setti
     }
 }
 
-/// Hides the parts of a setting's value that are or may be secret.
+/// Hides the parts of a setting's value that are secret.
 fn without_secrets(argument: &Arg, value: String) -> String {
-    let text = if argument.get_id() == "redis_url" {
+    if argument.get_id() == "redis_url" {
         without_password(&value)
     } else if argument.is_hide_env_values_set() {
         HIDDEN.to_owned()
     } else {
         value
-    };
-
-    // A value that runs on into other settings may contain their secrets.
-    match before_next_setting(&text) {
-        Some(own_part) => format!("{own_part} {HIDDEN}"),
-        None => text,
     }
 }
 

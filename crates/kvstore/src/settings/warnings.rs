@@ -5,10 +5,7 @@ use std::net::Ipv4Addr;
 
 use kvstore_types::limits::{CONNECTIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 
-use super::{
-    ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen,
-    mistakes::warnings::mistake_warnings,
-};
+use super::{ServerSettings, StorageBackend, listen::RedisListen};
 use crate::{
     memory_limit::{MemoryLimit, budget_advice, recommended_budget_max},
     processor,
@@ -17,16 +14,9 @@ use crate::{
 impl ServerSettings {
     /// Returns one message for each doubtful setting. The messages contain no secrets.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = mistake_warnings(self);
-        let archive = self.archive.location().ok().flatten();
-        let archives_to_bucket = archive.is_some_and(|archive| archive.directory().is_none());
-        if archives_to_bucket {
-            warnings.extend(aws_variable_warnings());
-        }
-
+        let mut warnings = Vec::new();
         warnings.extend(self.redis_listen_warning());
-        warnings.extend(self.cache.warnings(self.storage));
-
+        warnings.extend(self.cache.unused_warning(self.storage).map(str::to_owned));
         warnings.extend(self.unreachable_limit_warnings());
         if matches!(self.storage, StorageBackend::Embedded) {
             warnings.extend(processor::checksum_warning().map(str::to_owned));

@@ -38,6 +38,7 @@ const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 th
 #[command(after_help = HELP)]
 pub(super) struct CheckCommand {
     /// Backup, data directory or archive location (`s3://BUCKET/PATH` or a directory)
+    #[arg(value_name = "LOCATION")]
     dir: Option<PathBuf>,
 
     /// Data directory to check if no other location is specified

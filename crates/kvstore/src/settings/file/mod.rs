@@ -2,7 +2,7 @@
 
 mod value;
 
-use std::{ops::Range, path::Path};
+use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Command};
@@ -10,14 +10,13 @@ use figment::{
     providers::{Format, Toml},
     value::Dict,
 };
-use kvstore_text::StrayText;
 use serde_json::Value as RawSetting;
 
 use self::value::parse_value;
 use super::ServerSettings;
 
 /// Reads the settings from a file. The values are parsed with a clap command, and `expand_paths`
-/// configures how that command handles shell syntax in paths.
+/// installs its parsers for paths.
 ///
 /// # Errors
 /// Returns an error that names the file, the line and the invalid setting.
@@ -44,36 +43,24 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
     Ok(settings)
 }
 
+/// The parser's own message is not used, because it quotes the line, which may contain a secret.
 fn parse_toml(text: &str) -> anyhow::Result<serde_json::Map<String, RawSetting>> {
     Toml::from_str(text).map_err(|error| {
-        let mut offsets = error.span().into_iter().flat_map(|span| suspected_offsets(text, span));
-        let explained = offsets.find_map(|offset| stray_text_error(text, offset));
-        explained.unwrap_or_else(|| error.into())
+        let offset = error.span().map_or(0, |span| text.floor_char_boundary(span.start));
+        let (before, _) = text.split_at(offset);
+        let line = before.split('\n').count();
+        let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
+
+        // The position is not enough to find an invisible character or a typographic quote.
+        let mut characters = text.lines().nth(line - 1).unwrap_or_default().chars();
+        let unusual = characters.find(|found| !found.is_ascii() && !found.is_alphanumeric());
+        let hint = unusual.map(|found| format!("; the line contains {found:?}"));
+        anyhow!(
+            "invalid TOML at line {line}, column {column}: {}{}",
+            error.message(),
+            hint.unwrap_or_default()
+        )
     })
-}
-
-/// Returns where the cause of a syntax error can begin. The parser takes stray text for a key or for
-/// part of a value, so its span can start after that text or before it.
-fn suspected_offsets(text: &str, span: Range<usize>) -> impl Iterator<Item = usize> {
-    let before = text.get(..span.start).unwrap_or_default();
-    let line = before.rsplit('\n').next().unwrap_or_default().trim_ascii_start();
-    let line_start = before.len() - line.len();
-
-    // The slashes in an unquoted URL do not begin a comment.
-    let is_in_url = |offset| text.get(..offset).is_some_and(|before| before.ends_with(':'));
-    let in_span = (span.start..=span.end).filter(move |offset| !is_in_url(*offset));
-    std::iter::once(line_start).chain(in_span)
-}
-
-/// Explains the syntax error at a byte offset, if its cause is well known.
-fn stray_text_error(text: &str, offset: usize) -> Option<anyhow::Error> {
-    let (before, after) = text.split_at_checked(offset)?;
-    let line = before.split('\n').count();
-    let start_of_line = before.rsplit('\n').next()?;
-    let column = start_of_line.chars().count() + 1;
-
-    let stray = StrayText::at(before, after)?;
-    Some(anyhow!(stray.message(&format!("line {line}, column {column}"))))
 }
 
 /// Returns the number of the line that defines a key, or 1 if no such line is found.
@@ -139,15 +126,15 @@ mod tests {
                 b"[server]\nport = 1",
                 "line 1: invalid setting server: the settings file does not support sections",
             ),
-            (b"```toml\nport = 1\n```", "Markdown code fence at line 1, column 1; remove"),
-            (b"port = 1\n```", "Markdown code fence at line 2"),
-            (b"port = 1,\nlog = 'info'", "trailing comma at line 1, column 9; remove"),
-            (b"port = 1 // HTTP", "a comment at line 1"),
-            ("port =\u{a0}1".as_bytes(), "no-break space (U+00A0) at line 1, column 7; remove"),
-            ("port\u{202f}= 1".as_bytes(), "U+202F"),
-            ("port = 1\u{200b}".as_bytes(), "U+200B"),
-            ("port = 1\n\u{feff}log = 'info'".as_bytes(), "(U+FEFF) at line 2"),
-            ("log = “info”".as_bytes(), "use straight double quotes"),
+            (b"```toml\nport = 1\n```", "line 1, column "),
+            (b"port = 1\n```", "line 2, column "),
+            (b"port = 1,\nlog = 'info'", "line 1, column 9: "),
+            (b"port = 1 // HTTP", "line 1, column "),
+            ("port =\u{a0}1".as_bytes(), r"the line contains '\u{a0}'"),
+            ("port\u{202f}= 1".as_bytes(), r"the line contains '\u{202f}'"),
+            ("port = 1\u{200b}".as_bytes(), r"the line contains '\u{200b}'"),
+            ("port = 1\n\u{feff}log = 'info'".as_bytes(), r"the line contains '\u{feff}'"),
+            ("log = “info”".as_bytes(), "the line contains '“'"),
             (b"port = [1, 2]", "expected a single value"),
             (b"storage = \"oracle\"", "embedded, postgres"),
             (b"port = 1\n\"port\" = 2", "duplicate key"),

@@ -9,7 +9,7 @@ use clap::{
 use figment::value::Value;
 use serde_json::Value as RawSetting;
 
-use crate::settings::{ServerSettings, mistakes::usage_tips::shell_syntax_tip};
+use crate::settings::ServerSettings;
 
 /// Parses the value of the setting `name`. `command` defines the flags of all settings.
 pub(super) fn parse_value(
@@ -70,8 +70,7 @@ fn to_single_line(error: &clap::Error) -> anyhow::Error {
     let text = error.to_string();
     let first_paragraph = text.split("\n\n").next().unwrap_or_default();
     let words: Vec<_> = first_paragraph.trim_start_matches("error: ").split_whitespace().collect();
-    let tip = shell_syntax_tip(error).map(|tip| format!("; {tip}")).unwrap_or_default();
-    anyhow!("{}{tip}", words.join(" "))
+    anyhow!(words.join(" "))
 }
 
 fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {

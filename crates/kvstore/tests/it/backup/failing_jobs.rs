@@ -83,7 +83,7 @@ fn rejected_token_file_degrades_health_until_it_is_fixed() {
     fs::write(&file, "old").expect("a file");
     let setting = format!("--token-file={}", file.display());
     let server = ServerProcess::start(&dir.path().join("data"), &[&setting]);
-    for (content, cause) in [("```\nnew\n```", "Markdown code fence"), ("new\u{200b}", "U+200B")] {
+    for (content, cause) in [("${NEW}", "is a placeholder"), ("new\u{200b}", "u{200b}")] {
         fs::write(&file, content).expect("a file");
         eventually(cause, || {
             server.signal(Signal::HUP);

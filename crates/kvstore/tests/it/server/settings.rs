@@ -162,23 +162,6 @@ fn empty_token_or_storage_variable_is_rejected() {
     );
 }
 
-/// The obsolete cache mode setting must not prevent startup after an upgrade.
-#[test]
-fn obsolete_cache_mode_is_ignored_with_a_warning() {
-    let dir = TempDir::new().expect("a directory");
-    let file = dir.path().join("kvstore.toml");
-    std::fs::write(&file, "cache = \"validate\"\n").expect("a file");
-    let file = file.to_str().expect("UTF-8");
-    let assert_starts_with_warning =
-        |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
-            let server = ServerProcess::start_with(&dir.path().join(name), arguments, environment);
-            assert!(server.stop().contains("ignoring the cache mode setting"), "{name}");
-        };
-    assert_starts_with_warning("flag", &["--cache", "fenced"], &[]);
-    assert_starts_with_warning("variable", &[], &[("KVSTORE_CACHE", "validate")]);
-    assert_starts_with_warning("file", &["--config", file], &[]);
-}
-
 #[test]
 fn non_loopback_listener_needs_a_token_or_insecure_no_auth() {
     let mut command = kvstore(&["serve", "--listen", "0.0.0.0:0", "--data-dir", "/nowhere/at/all"]);

@@ -49,10 +49,9 @@ fn unusable_token_is_rejected_with_the_cause() {
     fs::write(&latin_1, b"caf\xe9").expect("a file");
     fs::File::create(&huge).and_then(|file| file.set_len(1 << 30)).expect("a sparse file");
     for (command, name, value, cause) in [
-        ("config", "KVSTORE_TOKEN", "\u{feff}s3cret", "byte order mark"),
+        ("config", "KVSTORE_TOKEN", "\u{feff}s3cret", r"contains '\u{feff}'"),
         ("config", "KVSTORE_TOKEN", "s3cret\r", "CRLF"),
-        ("config", "KVSTORE_TOKEN", "$(cat s3cret)", "unexpanded $(...)"),
-        ("list", "KVSTORE_TOKEN", "\u{feff}s3cret", "byte order mark"),
+        ("list", "KVSTORE_TOKEN", "\u{feff}s3cret", r"contains '\u{feff}'"),
         ("config", "KVSTORE_TOKEN_FILE", latin_1.to_str().expect("UTF-8"), "is not UTF-8"),
         ("config", "KVSTORE_TOKEN_FILE", huge.to_str().expect("UTF-8"), "larger than 16 MiB"),
     ] {
