@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use kvstore_text::StrayText;
+use kvstore_types::json_error;
 use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, Visitor},
@@ -72,31 +72,36 @@ pub(crate) fn add_field(json: &mut Vec<u8>, name: &str, text: &str) {
     json.extend_from_slice(format!(",\"{name}\":{}}}", string(text)).as_bytes());
 }
 
-/// Describes a syntax error that is caused by stray text, or by a number such as `NaN`, which Python
-/// writes by default. `format_position` receives the text that precedes the cause on the same line,
-/// and returns the position to show in the message.
+/// Describes a syntax error, with the character at which the parser stopped. Returns `None` if there
+/// is no such character. `format_position` receives the text that precedes the cause on the same
+/// line, and returns the position to show in the message.
 pub fn explain_syntax_error(
     json: &str,
     error: &serde_json::Error,
-    format_position: impl FnOnce(&str) -> String,
+    format_position: impl Fn(&str) -> String,
 ) -> Option<String> {
+    if !error.is_syntax() {
+        return None;
+    }
+
     // `serde_json` counts lines and columns from 1.
     let line_index = error.line().checked_sub(1)?;
     let column_index = error.column().checked_sub(1)?;
     let line = json.split('\n').nth(line_index)?;
-    let line_start: usize = json.split_inclusive('\n').take(line_index).map(str::len).sum();
-
-    let (before, from_error) = json.split_at_checked(line_start + column_index)?;
-    if error.is_syntax()
-        && let Some(stray) = StrayText::in_json(before, from_error)
-    {
-        return Some(stray.message(&format_position(before.get(line_start..)?)));
+    if let Some(explanation) = explain_non_finite_number(line, column_index, &format_position) {
+        return Some(explanation);
     }
 
-    explain_non_finite_number(line, column_index, format_position)
+    // The parser stops just before a control character in a string, but on any other character.
+    let reason = json_error(error);
+    let offset = column_index + usize::from(reason.starts_with("control character"));
+    let (before, rest) = line.split_at(line.floor_char_boundary(offset));
+    let found = rest.chars().next()?;
+    Some(format!("{reason} at {}, found {found:?}", format_position(before)))
 }
 
-/// Describes the word at `column_index` of `line` if it is `NaN` or an infinity.
+/// Describes the word at `column_index` of `line` if it is `NaN` or an infinity, which Python
+/// writes by default.
 fn explain_non_finite_number(
     line: &str,
     column_index: usize,

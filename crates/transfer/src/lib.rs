@@ -23,7 +23,6 @@ mod retry;
 mod small_hash;
 mod stored_libraries;
 mod table;
-mod text_encoding;
 
 pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
 pub use export::{ExportDestination, ExportFormat, ExportOptions, ExportOutput, PassOutcome};

@@ -11,8 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Context;
-use serde::Serialize;
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The path of a state file.
 #[derive(Debug, Clone)]
@@ -32,13 +32,34 @@ impl ResumeFile {
         &self.0
     }
 
-    /// Returns the last saved state, or `None` if the file does not exist.
-    pub(crate) fn read(&self) -> anyhow::Result<Option<Vec<u8>>> {
-        match fs::read(&self.0) {
-            Ok(text) => Ok(Some(text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("cannot read {}", self.0.display())),
+    /// Returns the last saved state, or `None` if the file does not exist. The state must have this
+    /// `format`. `start_over` names the options with which the user can do without the file.
+    pub(crate) fn load<T: DeserializeOwned>(
+        &self,
+        format: u32,
+        start_over: &str,
+    ) -> anyhow::Result<Option<T>> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            format: u32,
         }
+
+        let path = self.0.display();
+        let json = match fs::read(&self.0) {
+            Ok(json) => json,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {path}")),
+        };
+
+        // The other fields depend on the format, so it is checked first.
+        let invalid = || format!("{path} is not a valid state file; start over {start_over}");
+        let saved: Versioned = serde_json::from_slice(&json).with_context(invalid)?;
+        ensure!(
+            saved.format == format,
+            "{path} was written by another version of kvstore, so this version cannot resume from \
+             it; finish with that version, or start over {start_over}"
+        );
+        serde_json::from_slice(&json).map(Some).with_context(invalid)
     }
 
     /// Atomically replaces the state. If this fails, the previous state remains intact.

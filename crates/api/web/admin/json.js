@@ -58,8 +58,8 @@ export function mistake(text) {
     if (text[at] === '"') return badString(text, at);
     if (text[at] === "'") return "strings need double quotes";
     if (/^(?:NaN|-?Infinity)/u.test(text.slice(at, at + 9))) return "JSON does not allow NaN or Infinity";
-    if (text[at] === "/" || text[at] === "#") return "JSON does not allow comments";
-    if (text.startsWith("```", at)) return "Markdown backticks are not valid JSON";
+    if (text[at] === "/" || text[at] === "#") return `JSON does not allow comments, but found "${text[at]}"`;
+    if (text.startsWith("```", at)) return "Markdown backticks (```) are not valid JSON";
     return text[at] === undefined ? "unexpected end of the document" : "expected a value";
   };
   /** Reads up to the end of the next scalar, or to that of an empty object or array. */

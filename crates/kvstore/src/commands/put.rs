@@ -74,8 +74,7 @@ impl PutCommand {
 
         let mut value = read_value(self.value.as_deref(), self.file.as_deref())?;
         let media_type = if self.is_json {
-            // A text file may be UTF-16 or start with a byte order mark, but JSON must be plain
-            // UTF-8.
+            // A file may start with a byte order mark and be UTF-16, but JSON must be plain UTF-8.
             value = decode(&value).context("cannot read the value")?.into();
             Some(MediaType::json())
         } else if self.content_type.is_some() {

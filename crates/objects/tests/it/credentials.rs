@@ -120,7 +120,8 @@ async fn a_container_token_file_may_end_with_a_newline() {
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
     ];
-    for contents in ["identity\n", "\u{feff}identity\r\n", "i\0d\0e\0n\0t\0i\0t\0y\0"] {
+    let utf_16 = b"\xff\xfei\0d\0e\0n\0t\0i\0t\0y\0";
+    for contents in [&b"identity\n"[..], b"\xef\xbb\xbfidentity\r\n", utf_16] {
         std::fs::write(&token, contents).unwrap();
         open_store(LOCATION, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
     }

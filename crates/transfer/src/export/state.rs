@@ -9,10 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
-const FORMAT: u32 = 1;
-/// The format version of a state that has deferred keys. kvstore versions that predate collections
-/// must reject such a state, because they would resume the export and leave those keys out.
-const FORMAT_WITH_DEFERRED_KEYS: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// Everything that is needed to resume an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,10 +33,8 @@ pub(super) struct ExportPlan {
     /// `none`, `gzip` or `zstd`.
     pub(super) compression: String,
     /// Whether the format is CSV.
-    #[serde(default)]
     pub(super) is_table: bool,
     /// The formatting options, in command-line syntax.
-    #[serde(default)]
     pub(super) layout: String,
 }
 
@@ -54,19 +49,14 @@ pub(super) struct ExportCheckpoint {
     /// The key of the last line.
     pub(super) last_key: Option<String>,
     /// The document fields in the CSV header, if `--columns` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) columns: Option<Vec<String>>,
     /// The length of the file of deferred keys (see `deferred_keys.rs`).
-    #[serde(default)]
     pub(super) deferred_end: u64,
     /// The offset of the first deferred key whose collection has not been written.
-    #[serde(default)]
     pub(super) deferred_next: u64,
     /// Whether unreadable data has been left out.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_skipped: bool,
     /// Whether the file has the libraries of Redis functions, which are its last lines.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_written_libraries: bool,
 }
 
@@ -99,28 +89,12 @@ impl ExportState {
 
     /// Returns this state with a later checkpoint.
     pub(super) fn advanced_to(&self, reached: ExportCheckpoint) -> Self {
-        let format = if reached.deferred_end > 0 { FORMAT_WITH_DEFERRED_KEYS } else { FORMAT };
-        Self { format, plan: self.plan.clone(), replaces: self.replaces, reached }
+        Self { format: FORMAT, plan: self.plan.clone(), replaces: self.replaces, reached }
     }
 
     /// Loads the state of an interrupted export, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
-        let Some(text) = file.read()? else { return Ok(None) };
-
-        let path = file.path().display();
-        let state: Self = serde_json::from_slice(&text).with_context(|| {
-            format!(
-                "{path} is not a valid export state file; start over with --force instead of \
-                 --resume"
-            )
-        })?;
-
-        ensure!(
-            matches!(state.format, FORMAT | FORMAT_WITH_DEFERRED_KEYS),
-            "{path} was written by another version of kvstore; resume with that version, or start \
-             over with --force"
-        );
-        Ok(Some(state))
+        file.load(FORMAT, "with --force instead of --resume")
     }
 
     /// Checks that the plan is unchanged, so that the file does not mix the output of different

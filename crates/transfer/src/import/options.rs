@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{anyhow, bail, ensure};
+use encoding_rs::Encoding;
 
 use super::{
     detect::detect_format,
@@ -25,6 +26,8 @@ pub struct ImportOptions {
     pub file: Option<PathBuf>,
     /// `None` detects the format from the content.
     pub format: Option<ImportFormat>,
+    /// The encoding of an input that has no byte order mark.
+    pub encoding: &'static Encoding,
     pub rows: RowOptions,
     /// Stores text values that contain a JSON document as JSON.
     pub detects_documents: bool,
@@ -108,7 +111,7 @@ impl ImportOptions {
             !is_redis_url(file),
             "the input is a Redis URL instead of a file; use --from-redis URL"
         );
-        let mut input = ImportInput::open(file)?;
+        let mut input = ImportInput::open(file, self.encoding)?;
 
         let has_row_options = self.rows.key.is_some() || self.rows.has_csv_options();
         let may_be_dump =

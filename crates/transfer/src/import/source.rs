@@ -130,22 +130,22 @@ fn read_input(
             return table::read(input, header, rows, parse_mode, batcher);
         }
         DetectedFormat::IndentedItems => {
-            objects::read_indented(&mut JsonReader::new(input.reader())?, parse_mode, batcher)
+            objects::read_indented(&mut JsonReader::new(input.reader()), parse_mode, batcher)
         }
         DetectedFormat::Rows(source) => {
-            objects::read_rows(&mut JsonReader::new(input.reader())?, source, parse_mode, batcher)
+            objects::read_rows(&mut JsonReader::new(input.reader()), source, parse_mode, batcher)
         }
         DetectedFormat::Map { warning } => {
             if let Some(warning) = warning {
                 batcher.note(warning.clone())?;
             }
-            objects::read_map(&mut JsonReader::new(input.reader())?, parse_mode, batcher)
+            objects::read_map(&mut JsonReader::new(input.reader()), parse_mode, batcher)
         }
         DetectedFormat::Etcd => {
-            etcd_and_consul::read_etcd(&mut JsonReader::new(input.reader())?, batcher)
+            etcd_and_consul::read_etcd(&mut JsonReader::new(input.reader()), batcher)
         }
         DetectedFormat::Consul => {
-            etcd_and_consul::read_consul(&mut JsonReader::new(input.reader())?, batcher)
+            etcd_and_consul::read_consul(&mut JsonReader::new(input.reader()), batcher)
         }
     };
 

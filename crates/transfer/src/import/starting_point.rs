@@ -24,8 +24,7 @@ impl StartingPoint {
         source: &ImportSource,
     ) -> anyhow::Result<Self> {
         let file = state_file(options, source);
-        let prefix = options.rows.prefix();
-        let fresh_state = ImportState::new(server, options.with_metadata, prefix)?;
+        let fresh_state = ImportState::new(server, options)?;
 
         if options.resume && source.is_resumable() {
             let saved_file = file.as_ref().context(
@@ -33,7 +32,7 @@ impl StartingPoint {
                  FILE on the first run too",
             )?;
             if let Some(state) = ImportState::load(saved_file)? {
-                state.check(server, options.with_metadata, prefix)?;
+                state.check(server, options)?;
                 return Ok(Self { state, file, is_resumed: true });
             }
         }

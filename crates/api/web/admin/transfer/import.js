@@ -4,7 +4,7 @@ import { Items, quoted } from "./items.js";
 import { formOfJson, readJson } from "./json-import.js";
 import { findHeader, likelyNames } from "./table-header.js";
 import { readTable } from "./table-import.js";
-import { resembledFormat, startsWithSection, unknownFormat } from "./unknown-format.js";
+import { startsWithSection, unknownFormat } from "./unknown-format.js";
 
 /** Files that are no text, by their first bytes. */
 const SIGNATURES = [
@@ -18,27 +18,23 @@ const SIGNATURES = [
   [/^\x04\x22\x4d\x18/u, "compressed with LZ4: decompress it first"],
   [/^7z\xbc\xaf/u, "a 7-Zip archive: unpack it first"],
   [/^.{257}ustar(?: {2})?\0/su, "a tar archive: unpack it first"],
-  [/^PAR1\x15/u, "a Parquet file: convert it to CSV or JSON"],
-  [/^PGDMP\x01/u, "a PostgreSQL dump: export a table as CSV instead"],
-  [/^.{16}\xed\xda\x0c\xed/su, "an etcd snapshot or another Bolt database: export the keys from a running server with etcdctl get -w json"],
 ];
-const BINARY = "The file is binary data or UTF-32 text. Convert it to JSON or CSV in UTF-8.";
+const BINARY = "The file is binary data, UTF-32, or UTF-16 without a byte order mark. Convert it to JSON or CSV in UTF-8, or use kvstore import --encoding.";
 
 /** Returns whether a text starts with too many control characters. */
 const isBinary = (text) => text.slice(0, 10_000).replace(/[^\0-\x08\x0e-\x19]/gu, "").length > Math.min(text.length, 10_000) / 64;
 
-/** The text of a file in UTF-8 or UTF-16, with or without a byte order mark. */
+/** The text of a file in UTF-8, or in UTF-16 with a byte order mark. */
 export function decode(bytes) {
   const first = String.fromCharCode(...bytes.subarray(0, 512));
   const [, other] = SIGNATURES.find(([signature]) => signature.test(first)) ?? [];
   if (other) throw new Error(`The file is ${other}.`);
-  // Without a mark, UTF-16 has a zero beside its first letter.
-  const encoding = /^(?:\xff\xfe|[^\0]\0)/u.test(first) ? "utf-16le" : /^(?:\xfe\xff|\0[^\0])/u.test(first) ? "utf-16be" : "utf-8";
+  const encoding = { "\xff\xfe": "utf-16le", "\xfe\xff": "utf-16be" }[first.slice(0, 2)] ?? "utf-8";
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
     if (isBinary(new TextDecoder(encoding).decode(bytes.subarray(0, 10_000)))) throw new Error(BINARY);
-    throw new Error(`The file is ${encoding === "utf-8" ? "not UTF-8, and probably uses a Windows encoding" : "invalid UTF-16"}. Save it as UTF-8, or as “CSV UTF-8” in a spreadsheet.`);
+    throw new Error(`The file is not ${encoding.toUpperCase()}. Save it as UTF-8, or as “CSV UTF-8” in a spreadsheet, or use kvstore import --encoding.`);
   }
 }
 
@@ -49,13 +45,14 @@ export function decode(bytes) {
 export function examine(text, fileName, { delimiter } = {}) {
   if (!text.trim()) throw new Error("The file is empty.");
   const header = findHeader(text, { delimiter });
-  if (!header && isBinary(text)) throw new Error(BINARY);
+  // UTF-16 without a byte order mark can be valid UTF-8, but then its first line has a NUL character.
+  if (/^[^\r\n]*\0/u.test(text.slice(0, 10_000).trimStart()) || (!header && isBinary(text))) throw new Error(BINARY);
   if (/^\s*[{[]/u.test(text) && !startsWithSection(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
   // Lines of JSON below something else are no table, though they have commas.
   if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
   // A title may contain a bar too, but then the next row has none.
   const hasBars = !delimiter && /^[^,;\t\r\n|]*\|[^,;\t\r\n]*(?:\s*$|[\r\n]+[^\r\n|]*\|)/u.test(text.slice(0, 10_000));
-  const resembled = header ? undefined : resembledFormat(text) ?? (hasBars ? "CSV with the delimiter '|'" : undefined);
+  const resembled = !header && hasBars ? "CSV with the delimiter '|'" : undefined;
   const keys = resembled ? [] : header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
   const question = keys.length ? "Choose the column that contains the keys." : unknownFormat(resembled);
   return { isTable: true, form: header?.kind ?? "rows", keys, question };

@@ -19,7 +19,7 @@ pub(super) fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     let trimmed = text.trim();
     let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
         serde_json::from_str(trimmed).map_err(|error| {
-            stray_text_error(text)
+            syntax_error(text)
                 .unwrap_or_else(|| anyhow!("the input is not a valid array of items: {error}"))
         })?
     } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
@@ -45,7 +45,7 @@ fn parse_ndjson(text: &str) -> anyhow::Result<Vec<&RawValue>> {
         }
 
         let item = serde_json::from_str(line).map_err(|error| {
-            stray_text_error(text)
+            syntax_error(text)
                 .unwrap_or_else(|| anyhow!("line {}: invalid JSON: {error}", index + 1))
         })?;
         items.push(item);
@@ -53,9 +53,8 @@ fn parse_ndjson(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     Ok(items)
 }
 
-/// Returns an error for the first syntax error in the input, if the cause is stray text or a number
-/// such as `NaN`.
-fn stray_text_error(text: &str) -> Option<anyhow::Error> {
+/// Describes the first syntax error in the input, unless the input only ends too early.
+fn syntax_error(text: &str) -> Option<anyhow::Error> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let error = documents.find_map(Result::err)?;
     let cause = explain_syntax_error(text, &error, |line_before_error: &str| {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals};
 
 use self::row_args::RowArgs;
@@ -20,6 +21,7 @@ use crate::{
     },
     error::{FatalError, RequestError},
     exit::Exit,
+    settings,
     terminal::{
         output::{self, OutputArgs},
         progress::ProgressMode,
@@ -56,6 +58,14 @@ pub(super) struct ImportCommand {
     /// about it. Ambiguous dates such as `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
+
+    /// Text encoding of the input, such as `windows-1252`, `shift_jis` or `utf-16le`
+    ///
+    /// The labels are those of the WHATWG Encoding Standard. A byte order mark in the input takes
+    /// precedence. Malformed text is an error in every encoding.
+    #[arg(long, value_name = "LABEL", default_value = "utf-8", value_parser = parse_encoding)]
+    #[arg(conflicts_with = "from_redis", help_heading = "Input options")]
+    encoding: &'static Encoding,
 
     #[command(flatten)]
     rows: RowArgs,
@@ -148,6 +158,10 @@ enum ImportFormatArg {
 
 impl ImportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        if let Some(url) = &self.from_redis {
+            settings::check_secret("the Redis URL", url.trim())?;
+        }
+
         let import = self.options();
         let frontend = TerminalFrontend(self.progress);
         let source = import.open()?;
@@ -174,6 +188,7 @@ impl ImportCommand {
                 ImportFormatArg::Map => ImportFormat::Map,
                 ImportFormatArg::Csv => ImportFormat::Csv,
             }),
+            encoding: self.encoding,
             rows: (&self.rows).into(),
             detects_documents: self.parses_json_strings,
             from_redis: self.from_redis.clone(),
@@ -284,4 +299,9 @@ fn report_dry_run(totals: ImportTotals, output_args: &OutputArgs) -> anyhow::Res
         )?;
     }
     Ok(())
+}
+
+fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("unknown encoding; use a label such as windows-1252, shift_jis or utf-16le")
 }

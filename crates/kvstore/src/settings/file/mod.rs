@@ -135,6 +135,8 @@ mod tests {
             ("port = 1\u{200b}".as_bytes(), r"the line contains '\u{200b}'"),
             ("port = 1\n\u{feff}log = 'info'".as_bytes(), r"the line contains '\u{feff}'"),
             ("log = “info”".as_bytes(), "the line contains '“'"),
+            (b"p\0o\0r\0t\0=\x001\0", "UTF-16 without a byte order mark"),
+            (b"\xff\xfe#\0\n\0#", "line 2 is not UTF-16LE"),
             (b"port = [1, 2]", "expected a single value"),
             (b"storage = \"oracle\"", "embedded, postgres"),
             (b"port = 1\n\"port\" = 2", "duplicate key"),

@@ -47,12 +47,15 @@ fn unusable_token_is_rejected_with_the_cause() {
     let dir = TempDir::new().expect("a directory");
     let (latin_1, huge) = (dir.path().join("latin-1"), dir.path().join("huge"));
     fs::write(&latin_1, b"caf\xe9").expect("a file");
+    let utf_16 = dir.path().join("utf-16");
+    fs::write(&utf_16, b"t\0o\0k\0").expect("a file");
     fs::File::create(&huge).and_then(|file| file.set_len(1 << 30)).expect("a sparse file");
     for (command, name, value, cause) in [
         ("config", "KVSTORE_TOKEN", "\u{feff}s3cret", r"contains '\u{feff}'"),
         ("config", "KVSTORE_TOKEN", "s3cret\r", "CRLF"),
         ("list", "KVSTORE_TOKEN", "\u{feff}s3cret", r"contains '\u{feff}'"),
         ("config", "KVSTORE_TOKEN_FILE", latin_1.to_str().expect("UTF-8"), "is not UTF-8"),
+        ("config", "KVSTORE_TOKEN_FILE", utf_16.to_str().expect("UTF-8"), "UTF-16 without a byte"),
         ("config", "KVSTORE_TOKEN_FILE", huge.to_str().expect("UTF-8"), "larger than 16 MiB"),
     ] {
         let mut command = kvstore(&[command]);

@@ -44,7 +44,7 @@ fn ambiguous_input_stores_nothing() {
             "rows.json",
             ROWS.as_bytes(),
             &["--format", "map"],
-            &["line 2: unexpected data after the end"],
+            &["line 2: expected the end of the input"],
         ),
         (
             "page.json",
@@ -62,11 +62,21 @@ fn ambiguous_input_stores_nothing() {
         ),
         ("array.json", br#"[{"id":"1","name":"Ann"}]"#, &[], &["item 1", "--key id"]),
         ("cut.json", truncated.as_bytes(), &[], &["may be truncated"]),
-        ("followed.json", with_trailing_data.as_bytes(), &["--skip-invalid"], &["other text"]),
+        (
+            "followed.json",
+            with_trailing_data.as_bytes(),
+            &["--skip-invalid"],
+            &["expected the end of the input", "found 'x'"],
+        ),
         ("bad.json", b"{\"a\": 1,\n \"b\": [1,\n x]}", &[], &["line 3: expected value"]),
         ("table.csv", b"key,name,age\nuser:1,Ann,31\n", &[], &["no column `value`", "--key"]),
         ("dump.rdb", b"REDIS0011\xfa\x09redis-ver", &[], &["the RDB file"]),
-        ("pipe.csv", b"key|value\na|1\n", &["--skip-invalid"], &["--delimiter", "--format"]),
+        (
+            "pipe.csv",
+            b"key|value\na|1\n",
+            &["--skip-invalid"],
+            &["the delimiter '|'", "--delimiter"],
+        ),
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, input).expect("a file");

@@ -35,7 +35,7 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
             "line 3: ttl must be a positive number of seconds, or be empty for no expiry; got -1",
         ),
         (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
-        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not valid UTF-8 at byte 21"),
+        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: the text is not UTF-8; name its"),
         (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),
         (b"{\"key\":\"k\",\"value\":\"v\",\"encoding\":\"hex\"}", "only \"base64\" is supported"),
     ];
@@ -352,7 +352,7 @@ fn unusable_server_is_reported_before_any_file_is_created() {
 }
 
 #[test]
-fn stray_text_is_named_in_every_format() {
+fn stray_character_is_shown_in_every_format() {
     let (server, _dir) = server();
     let formats = [
         ("import -", r#"{"a": 1, "b": {"c": 2}}"#),
@@ -369,26 +369,27 @@ fn stray_text_is_named_in_every_format() {
         ("batch", "{\"items\": [\n{\"key\": \"a\", \"value\": \"1\"}]}"),
     ];
     for (command, valid) in formats {
-        let mut variants = vec![
-            (format!("```text\n{valid}\n```\n"), "a Markdown code fence"),
-            (format!("{valid}\n~~~"), "a Markdown code fence"),
-            (format!("\u{200b}{valid}"), "an invisible character (U+200B)"),
-        ];
+        let mut variants = vec![(format!("\u{200b}{valid}"), r"\u{200b}")];
         if let Some((before, after)) = valid.rsplit_once('}') {
             variants.extend([
-                (format!("{before},}}{after}"), "a trailing comma"),
-                (format!("{valid},\n"), "a trailing comma"),
-                (format!("// Data\n{valid}"), "a comment"),
-                (valid.replace(' ', "\u{a0}"), "a no-break space"),
-                (valid.replace('"', "”"), "the quotation mark ”"),
+                (format!("```text\n{valid}\n```\n"), "'`'"),
+                (format!("{valid}\n~~~"), "found '~'"),
+                (format!("{before},}}{after}"), "found '}'"),
+                (format!("{valid},\n"), "found ','"),
+                (valid.replacen('"', "\"\t", 1), r"found '\t'"),
+                (format!("// Data\n{valid}"), "'/'"),
+                (valid.replace(' ', "\u{a0}"), r"found '\u{a0}'"),
+                (valid.replace('"', "”"), "found '”'"),
             ]);
+        } else {
+            variants.push((format!("```text\n{valid}\n```\n"), "row 4: the row has 1 cell"));
         }
         let arguments: Vec<_> = command.split(' ').collect();
         for (input, cause) in variants {
             let output = server.client(&arguments, input.as_bytes());
             let stderr = text(&output.stderr);
             assert!(
-                stderr.contains(cause) && !stderr.contains("truncated"),
+                stderr.contains(cause) && !(valid.contains('}') && stderr.contains("truncated")),
                 "{command} {input:?}: {stderr}"
             );
             expect_exit(&output, 2);

@@ -169,36 +169,3 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
     assert_eq!(expect_exit(&server.client(&["import", "-"], b" [ ] "), 0), "0 entries stored\n");
     server.stop();
 }
-
-#[test]
-fn files_with_a_bom_or_in_utf_16_are_imported() {
-    let (server, dir) = server();
-    let (lines, consul) =
-        ("{\"key\":\"é\",\"value\":\"1\"}\r\n", "[{\"key\":\"c\",\"flags\":0,\"value\":\"MQ==\"}]");
-    let etcd = "{\"header\":{},\"kvs\":[{\"key\":\"ZQ==\",\"value\":\"MQ==\"}],\"count\":1}";
-    let file = dir.path().join("file");
-    for (format, plain) in [
-        ("ndjson", lines),
-        ("ndjson", "[{\"key\":\"é\",\"value\":\"1\"}]"),
-        ("consul", consul),
-        ("etcd", etcd),
-    ] {
-        let with_bom = format!("\u{feff}{plain}");
-        let utf_16 =
-            |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-        for bytes in [with_bom.clone().into_bytes(), utf_16(&with_bom), utf_16(plain)] {
-            std::fs::write(&file, &bytes).expect("a file");
-            for (input, stdin) in [(file.to_str().expect("UTF-8"), &b""[..]), ("-", &bytes[..])] {
-                let output = server.client(&["import", "--format", format, input], stdin);
-                assert_eq!(
-                    expect_exit(&output, 0),
-                    "1 entry stored\n",
-                    "{format}, {:?}",
-                    &bytes[..4]
-                );
-            }
-        }
-    }
-    assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), "c\ne\né\n");
-    server.stop();
-}

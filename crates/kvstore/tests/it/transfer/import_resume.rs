@@ -118,7 +118,7 @@ fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
             text(&output.stderr)
         );
         server.stop();
-        state["tail"].is_null()
+        state["last_batch"].is_null()
     });
     assert!(hit_window, "no attempt killed the import within the critical window");
 }

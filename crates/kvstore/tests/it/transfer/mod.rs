@@ -8,6 +8,7 @@ mod field_ttl_exports;
 mod function_libraries;
 mod import;
 mod import_ambiguity;
+mod import_encodings;
 mod import_errors;
 mod import_field_ttls;
 pub(crate) mod import_foreign;

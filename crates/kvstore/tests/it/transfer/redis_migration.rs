@@ -332,7 +332,7 @@ fn restricted_user_imports_the_keys_that_it_may_read() {
     let (_, stderr) = import(&server, &["--from-redis", &url, "--resume"], b"", 2);
     assert!(stderr.contains("only supported for NDJSON"), "{stderr}");
     let (_, stderr) = import(&server, &["--from-redis", "$REDIS_URL"], b"", 2);
-    assert!(stderr.contains("variable"), "{stderr}");
+    assert!(stderr.contains("the Redis URL is a placeholder"), "{stderr}");
 
     source.wire.query("ACL SETUSER mover -select");
     let (_, stderr) = import(&server, &["--from-redis", &url, "--match", "app:*"], b"", 2);

@@ -5,7 +5,6 @@ mod item_evidence;
 mod object;
 mod outline;
 mod text;
-mod unknown_format;
 mod wrapped_map;
 
 use std::path::Path;
@@ -14,8 +13,7 @@ use anyhow::ensure;
 
 use self::{
     object::{detect_from_object, validate_map},
-    text::detect_from_text,
-    unknown_format::starts_with_section,
+    text::{detect_from_text, starts_with_section},
 };
 use super::{
     format::{DetectedFormat, ImportFormat, rows_format},
@@ -36,7 +34,7 @@ pub(super) fn detect_format(
         return Ok(detected);
     }
 
-    let first_byte = input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))?;
+    let first_byte = input.look_ahead(|reader| Ok(JsonReader::new(reader).peek()?))?;
     let is_empty = first_byte.is_none();
     if is_empty && format != Some(ImportFormat::Map) {
         return Ok(DetectedFormat::Lines);

@@ -21,7 +21,6 @@ use crate::{
         rows::{json::key_path, options::RowOptions},
     },
     large_line::MARKED_START,
-    text_encoding::strip_bom,
 };
 
 const KEY_FIELD_HINT: &str = "specify the key field, for example --key id";
@@ -32,11 +31,11 @@ pub(super) fn detect_from_object(
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
     // Only an export writes this marker, which announces an item that exceeds the usual size limit.
-    if args.key.is_none() && strip_bom(reader.fill_buf()?).starts_with(MARKED_START) {
+    if args.key.is_none() && reader.fill_buf()?.starts_with(MARKED_START) {
         return Ok(DetectedFormat::Lines);
     }
 
-    let mut json = JsonReader::new(reader)?;
+    let mut json = JsonReader::new(reader);
     let mut outline = ObjectOutline::default();
     let key_field = args.key.as_deref().and_then(|key| key_path(key).into_iter().next());
     match outline.read(&mut json, key_field.as_deref()) {
@@ -71,26 +70,15 @@ pub(super) fn detect_from_object(
         return Ok(items_format);
     }
 
-    reject_text_after_object(&mut json)?;
+    if json.peek()? != Some(b'{') {
+        json.end()?;
+    }
     ensure!(
         is_only_object,
         "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
          are rows, {KEY_FIELD_HINT}; if they are key-value entries, use --format ndjson"
     );
     detect_from_only_object(&outline, file)
-}
-
-fn reject_text_after_object(json: &mut JsonReader<'_>) -> anyhow::Result<()> {
-    json.reject_stray_text()?;
-
-    let is_text = json.peek()?.is_some_and(|byte| byte.is_ascii_alphabetic());
-    ensure!(
-        !is_text,
-        "line {}: the JSON object is followed by other text, such as a tool's status message; \
-         remove that text",
-        json.line()
-    );
-    Ok(())
 }
 
 /// Detects the format of an input that is a single object and not an item. The object is a map,
@@ -121,7 +109,7 @@ fn detect_from_only_object(outline: &ObjectOutline, file: &Path) -> anyhow::Resu
 
 /// Checks the input for `--format map`.
 pub(super) fn validate_map(reader: &mut dyn BufRead) -> anyhow::Result<DetectedFormat> {
-    let mut json = JsonReader::new(reader)?;
+    let mut json = JsonReader::new(reader);
     ObjectOutline::default()
         .read(&mut json, None)
         .and_then(|()| json.end())

@@ -1,12 +1,12 @@
-//! Detects the format of an input that does not start with JSON. Such an input is usually CSV. If
-//! it cannot be imported, the error names the format that it resembles.
+//! Detects the format of an input that does not start with JSON. Such an input is usually CSV.
 
-use std::io::{BufRead, Read};
+use std::{
+    convert::Infallible,
+    io::{BufRead, Read},
+};
 
-use anyhow::{bail, ensure};
-use kvstore_text::StrayText;
+use anyhow::{anyhow, bail, ensure};
 
-use super::unknown_format::{is_decorated_json, resembled_format, unknown_format};
 use crate::{
     import::{
         format::{DetectedFormat, ImportFormat},
@@ -16,7 +16,6 @@ use crate::{
         table::{CsvHeader, explain_missing_header},
     },
     limits::IMPORT_HEADER_BYTES_MAX,
-    text_encoding::strip_bom,
 };
 
 pub(super) fn detect_from_text(
@@ -46,40 +45,56 @@ pub(super) fn detect_from_text(
         return Ok(DetectedFormat::Lines);
     }
 
-    // The input cannot be imported, so find the most specific explanation.
-    reject_similar_formats(&beginning, key, delimiter)?;
-    explain_missing_header(&beginning, key, delimiter)?;
+    let Err(error) = explain_unknown_format(&beginning, args, expects_csv);
+
+    // Pasting can leave text in front of JSON, such as a code fence or an invisible character.
+    match String::from_utf8_lossy(beginning.trim_ascii_start()).chars().next() {
+        Some(first) if !first.is_alphanumeric() && !"\"[{\u{fffd}".contains(first) => {
+            Err(anyhow!("JSON cannot start with {first:?}, and {error}"))
+        }
+        _ => Err(error),
+    }
+}
+
+/// Returns whether the input starts with a name in brackets, such as the TOML section `[server]` or
+/// the column `[id]`, and is therefore not a JSON array.
+pub(super) fn starts_with_section(text: &[u8]) -> bool {
+    let Some(rest) = text.trim_ascii_start().strip_prefix(b"[") else { return false };
+    // TOML writes an array of tables as `[[name]]`.
+    let name = rest.strip_prefix(b"[").unwrap_or(rest);
+
+    let starts_with_letter = name.first().is_some_and(u8::is_ascii_alphabetic);
+    let after_name =
+        name.iter().find(|byte| !byte.is_ascii_alphanumeric() && !b"_.-/ \"".contains(byte));
+    starts_with_letter && after_name == Some(&b']')
+}
+
+fn has_line_with_object(beginning: &[u8]) -> bool {
+    beginning.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"))
+}
+
+/// Fails with the most specific reason why the input has no usable CSV header.
+fn explain_unknown_format(
+    beginning: &[u8],
+    args: &RowOptions,
+    expects_csv: bool,
+) -> anyhow::Result<Infallible> {
+    let key = args.key.as_deref();
+    let delimiter = args.dialect.delimiter;
+    ensure!(
+        delimiter.is_some() || CsvHeader::find(beginning, key, Some(b'|')).is_none(),
+        "the input has an unknown format and looks like CSV with the delimiter '|'; specify that \
+         delimiter with --delimiter"
+    );
+
+    explain_missing_header(beginning, key, delimiter)?;
     ensure!(
         !expects_csv,
         "the input has no header with at least two columns; specify a different separator with \
          --delimiter"
     );
-    Err(unknown_format(None))
-}
-
-fn has_line_with_object(beginning: &[u8]) -> bool {
-    strip_bom(beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"))
-}
-
-/// Fails if the input is JSON after some stray text, a known settings or markup format, or CSV with
-/// a delimiter that is not detected automatically.
-fn reject_similar_formats(
-    beginning: &[u8],
-    key: Option<&str>,
-    delimiter: Option<u8>,
-) -> anyhow::Result<()> {
-    let text = String::from_utf8_lossy(strip_bom(beginning));
-    if let Some(stray) = StrayText::in_json("", text.trim_ascii_start())
-        && (matches!(stray, StrayText::Invisible(_)) || is_decorated_json(&text))
-    {
-        bail!(stray.message("the start of the input"));
-    }
-
-    if let Some(resembled) = resembled_format(beginning) {
-        return Err(unknown_format(Some(resembled)));
-    }
-    if delimiter.is_none() && CsvHeader::find(beginning, key, Some(b'|')).is_some() {
-        return Err(unknown_format(Some("CSV with the delimiter '|'")));
-    }
-    Ok(())
+    bail!(
+        "the input has an unknown format; convert it to JSON or to CSV with a header, specify its \
+         CSV delimiter with --delimiter, or specify its format with --format"
+    )
 }

@@ -1,8 +1,6 @@
 //! Splits a JSON array into items by scanning it byte by byte, so that the entire array is never
 //! held in memory.
 
-use crate::text_encoding::strip_bom;
-
 /// The result of scanning a chunk, with the number of bytes consumed.
 #[derive(Clone, Copy)]
 pub(crate) enum ScanResult {
@@ -121,7 +119,7 @@ impl StringState {
 /// Returns the offset of the first item if the input starts with an array, or with an object whose
 /// first field is the array `items`.
 pub(crate) fn opening_len(beginning: &[u8]) -> Option<usize> {
-    let mut rest = strip_bom(beginning).trim_ascii_start();
+    let mut rest = beginning.trim_ascii_start();
     if let Some(object) = rest.strip_prefix(b"{") {
         let value = object.trim_ascii_start().strip_prefix(br#""items""#)?.trim_ascii_start();
         rest = value.strip_prefix(b":")?.trim_ascii_start();
@@ -176,8 +174,7 @@ mod tests {
     #[test]
     fn item_boundaries_do_not_depend_on_chunk_size() {
         let tricky = r#"{"a]": "\"}],\\", "b": [{}, [1]]}"#;
-        let array =
-            format!("\u{feff}\n {{ \"items\" : [ {tricky} ,\n{tricky},1, \"],\\\"\",null ] }} ");
+        let array = format!("\n {{ \"items\" : [ {tricky} ,\n{tricky},1, \"],\\\"\",null ] }} ");
         for chunk_size in [1, 2, 7, 1_000] {
             let (found, end) = items(&array, chunk_size);
             assert_eq!(

@@ -6,11 +6,11 @@ mod text_position;
 
 use std::io::{self, BufRead};
 
-use kvstore_text::StrayText;
 use serde_json::value::RawValue;
 
 use self::{array::ArrayScanner, text_position::TextPosition};
-use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+use super::input::NOT_UTF_8;
+use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
 
@@ -29,23 +29,16 @@ pub(super) struct JsonReader<'r> {
     /// Whether an object or array was just opened, so that no comma is expected before the next
     /// element.
     is_before_first_element: bool,
-    /// The bracket, comma or colon that was just consumed, if no value has followed it.
-    last_punctuation: Option<char>,
 }
 
 impl<'r> JsonReader<'r> {
-    pub(super) fn new(reader: &'r mut dyn BufRead) -> Result<Self, JsonReadError> {
-        let beginning = reader.fill_buf().map_err(JsonReadError::Read)?;
-        let bom_len = beginning.len() - strip_bom(beginning).len();
-        reader.consume(bom_len);
-
-        Ok(Self {
+    pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
+        Self {
             reader,
             value: Vec::new(),
             position: TextPosition::START,
             is_before_first_element: false,
-            last_punctuation: None,
-        })
+        }
     }
 
     /// Returns the current line number.
@@ -90,17 +83,15 @@ impl<'r> JsonReader<'r> {
 
     /// Reads and validates the next JSON value.
     pub(super) fn value(&mut self) -> Result<&str, JsonReadError> {
-        self.reject_stray_text()?;
-        self.last_punctuation = None;
-        if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
-            return Err(self.syntax_error("expected a value"));
+        if !self.peek()?.is_some_and(can_start_value) {
+            return Err(self.unexpected("a value"));
         }
 
         self.buffer_value()?;
 
         let start = self.position;
         let Some(text) = self.position.advance(&self.value) else {
-            return Err(self.syntax_error("invalid UTF-8; save the file as UTF-8"));
+            return Err(self.syntax_error(NOT_UTF_8));
         };
 
         match serde_json::from_str::<&RawValue>(text) {
@@ -114,26 +105,7 @@ impl<'r> JsonReader<'r> {
 
     /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Result<(), JsonReadError> {
-        self.reject_stray_text()?;
-        if self.peek()?.is_some() {
-            Err(self.syntax_error("unexpected data after the end of the JSON document"))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Fails with a specific message if stray text follows, such as a comment or a trailing comma.
-    /// Do not call this if a comma may follow.
-    pub(super) fn reject_stray_text(&mut self) -> Result<(), JsonReadError> {
-        let Some(byte) = self.peek()? else { return Ok(()) };
-        if can_start_value(byte) {
-            return Ok(());
-        }
-
-        let rest = String::from_utf8_lossy(self.reader.fill_buf().map_err(JsonReadError::Read)?);
-        let before = self.last_punctuation.map(String::from).unwrap_or_default();
-        let Some(stray) = StrayText::in_json(&before, &rest) else { return Ok(()) };
-        Err(self.syntax_error(&stray.message(&format!("column {}", self.position.column()))))
+        if self.peek()?.is_some() { Err(self.unexpected("the end of the input")) } else { Ok(()) }
     }
 
     /// Moves the bytes of the next value into `self.value`, without validating them.
@@ -178,20 +150,29 @@ impl<'r> JsonReader<'r> {
     }
 
     fn expect(&mut self, expected: u8) -> Result<(), JsonReadError> {
-        match self.peek()? {
-            Some(byte) if byte == expected => {
-                self.last_punctuation = Some(char::from(byte));
-                self.consume_byte(byte);
-                Ok(())
-            }
-            Some(_) => {
-                self.reject_stray_text()?;
-                let expected = char::from(expected);
-                let column = self.position.column();
-                Err(self.syntax_error(&format!("expected `{expected}` at column {column}")))
-            }
-            None => Err(self.syntax_error(TRUNCATED)),
+        if self.peek()? != Some(expected) {
+            return Err(self.unexpected(&format!("`{}`", char::from(expected))));
         }
+        self.consume_byte(expected);
+        Ok(())
+    }
+
+    /// Returns the error for the next character, which is not the `expected` one.
+    fn unexpected(&mut self, expected: &str) -> JsonReadError {
+        let rest = match self.reader.fill_buf() {
+            Ok(rest) => rest,
+            Err(error) => return JsonReadError::Read(error),
+        };
+
+        let column = self.position.column();
+        let reason = match rest.utf8_chunks().next().map(|chunk| chunk.valid().chars().next()) {
+            Some(Some(found)) => {
+                format!("expected {expected} at column {column}, found {found:?}")
+            }
+            Some(None) => NOT_UTF_8.to_owned(),
+            None => TRUNCATED.to_owned(),
+        };
+        self.syntax_error(&reason)
     }
 
     fn consume_byte(&mut self, byte: u8) {

@@ -4,11 +4,16 @@ use std::fmt::Display;
 
 use serde::de::IgnoredAny;
 
-use crate::json::{self, RawFields};
+use crate::{
+    import::input::NOT_UTF_8,
+    json::{self, RawFields},
+};
 
 /// Returns the most specific reason why a line is in none of the supported formats.
 pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> String {
-    if resembles_consul(text) {
+    if str::from_utf8(text).is_err() {
+        NOT_UTF_8.into()
+    } else if resembles_consul(text) {
         "it resembles an entry from Consul, but has an unknown or invalid field; use \
          --format consul to ignore unknown fields"
             .into()
@@ -17,8 +22,10 @@ pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> Str
             "{item_error}; to store each row as a document, specify the key field, for example \
              --key id"
         )
+    } else if let Some(cause) = syntax_error_cause(text) {
+        format!("it is not a valid item: {cause}")
     } else {
-        syntax_error_cause(text).unwrap_or_else(|| item_error.to_string())
+        item_error.to_string()
     }
 }
 
@@ -37,7 +44,7 @@ fn parse_object(text: &[u8]) -> Option<RawFields<'_>> {
     RawFields::parse(str::from_utf8(text).ok()?)
 }
 
-/// Names a common cause of invalid JSON, for which the parser's message would be unclear.
+/// Describes the syntax error in a line, unless the line only ends too early.
 pub(super) fn syntax_error_cause(text: &[u8]) -> Option<String> {
     let text = str::from_utf8(text).ok()?;
     let error = serde_json::from_str::<IgnoredAny>(text).err()?;

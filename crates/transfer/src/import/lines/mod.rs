@@ -73,7 +73,7 @@ pub(super) fn read(
 /// Parses a final line that has no line break, which is a likely reason for an error.
 fn parse_last_line<'a>(line: &[u8], parse_mode: Lines, json: &'a mut Vec<u8>) -> ParsedLine<'a> {
     match parse_line(line, parse_mode, json) {
-        // Suggest a truncation only if the error has none of the well-known causes.
+        // Suggest a truncation only if the line has no syntax error before its end.
         ParsedLine::Invalid(reason) if syntax_error_cause(line).is_none() => {
             let reason = format!(
                 "{reason}; this is the last line and it has no line break, so the input may be \

@@ -2,9 +2,9 @@
 //! record.
 //!
 //! After `next` has returned a record, `text` is the part to parse. `raw` also has the bytes around
-//! that part, such as a byte order mark, an opening bracket or a comma. The batcher needs those
-//! bytes, because a resumed import relies on the offset and the hash of the input. Bytes that are
-//! too many to keep in `raw` are passed to `Batcher::advance` directly.
+//! that part, such as an opening bracket or a comma. The batcher needs those bytes, because a
+//! resumed import relies on the offset and the hash of the input. Bytes that are too many to keep in
+//! `raw` are passed to `Batcher::advance` directly.
 
 use std::io::{self, BufRead};
 
@@ -15,7 +15,6 @@ use crate::{
     },
     large_line,
     limits::IMPORT_LINE_BYTES_MAX,
-    text_encoding::strip_bom,
 };
 
 /// If a long record grows the buffer beyond this size, the buffer is released afterwards.
@@ -123,8 +122,6 @@ impl<'r> RecordSplitter<'r> {
             self.buffer_bytes(opening_len)?;
             self.start_array(batcher);
         } else {
-            let bom_len = beginning.len() - strip_bom(beginning).len();
-            self.buffer_bytes(bom_len)?;
             self.mode = SplitMode::Lines;
         }
 

@@ -4,7 +4,6 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use kvstore_text::ShellSyntax;
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
     AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError,
@@ -15,6 +14,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const INVALID_URL: &str = "invalid Redis URL; use the format redis://host:6379, or \
+    redis://host:6379/0 for one database";
 const UNREACHABLE: &str =
     "cannot connect to Redis; check the URL and the password, and that Redis is running";
 const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
@@ -27,7 +28,7 @@ pub(super) async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
-    let client = Client::open(url).with_context(|| explain_invalid_url(url))?;
+    let client = Client::open(url).context(INVALID_URL)?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
@@ -76,15 +77,6 @@ async fn connect_tls(
         Some(tls_error) => anyhow!(tls::explain_error(tls_error, "the Redis server", "--ca-file")),
         None => anyhow!(error).context(UNREACHABLE),
     })
-}
-
-fn explain_invalid_url(url: &str) -> String {
-    match ShellSyntax::find(url) {
-        Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
-        None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for \
-                 one database"
-            .to_owned(),
-    }
 }
 
 /// Returns whether a connection without TLS failed although the server neither refused it nor sent

@@ -65,8 +65,7 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     // An RDB file starts with `REDIS` or `VALKEY`, and a Redis command starts with `*`.
     let may_be_rdb_or_commands = matches!(first, Some(b'R' | b'V' | b'*'));
     if !may_be_rdb_or_commands {
-        let Ok(mut json) = JsonReader::new(reader) else { return Ok(None) };
-        return Ok(json_dumps::detect(&mut json)?.map(RedisDumpFormat::Json));
+        return Ok(json_dumps::detect(&mut JsonReader::new(reader))?.map(RedisDumpFormat::Json));
     }
 
     let mut beginning = Vec::new();
@@ -100,7 +99,7 @@ pub(super) fn read_dump(
     let result = match format {
         RedisDumpFormat::Rdb => rdb::read_rdb(reader, &mut writer),
         RedisDumpFormat::Json(layout) => {
-            json_dumps::read(&mut JsonReader::new(reader)?, layout, &mut writer)
+            json_dumps::read(&mut JsonReader::new(reader), layout, &mut writer)
         }
     };
     writer.finish(result)

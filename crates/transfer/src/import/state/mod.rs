@@ -4,9 +4,9 @@
 //! Batches after the saved offset may have been stored too. They are resent with the same
 //! idempotency keys, so they are not applied twice.
 //!
-//! Each batch covers a byte range of the input. The state keeps the ranges of the first and the
-//! last stored batch. A resumed import compares their hashes with the input, and continues after
-//! them.
+//! Each batch covers a byte range of the input, after it is decompressed and decoded to UTF-8. The
+//! state keeps the ranges of the first and the last stored batch. A resumed import compares their
+//! hashes with the input, and continues after them.
 
 pub(super) mod skipped_collections;
 
@@ -16,10 +16,10 @@ use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
 use self::skipped_collections::SkippedCollections;
-use super::input::ImportInput;
+use super::{input::ImportInput, options::ImportOptions};
 use crate::resume_file::ResumeFile;
 
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// Returns the default state file, which is stored next to the input.
 pub(super) fn default_state_file(input: &Path) -> ResumeFile {
@@ -55,19 +55,17 @@ impl ImportTotals {
 pub(super) struct ImportState {
     format: u32,
     /// The prefix of this import's idempotency keys.
-    #[serde(rename = "name")]
     pub(super) idempotency_prefix: String,
     /// The URL of the target server.
     server: String,
     /// Whether entries are restored with their metadata.
     with_metadata: bool,
     /// The text that is prepended to every key.
-    #[serde(default)]
     key_prefix: String,
-    #[serde(rename = "head")]
+    /// The name of the encoding from `--encoding`.
+    encoding: String,
     first_batch: Option<InputRange>,
     /// The last batch up to which everything is stored.
-    #[serde(rename = "tail")]
     last_batch: Option<InputRange>,
     /// For a restore with metadata, the revision from the last response, which the next request
     /// must include.
@@ -75,14 +73,11 @@ pub(super) struct ImportState {
     /// The totals up to the end of `last_batch`.
     totals: ImportTotals,
     /// The number of entries in `totals` that the server rejected.
-    #[serde(rename = "refused")]
     rejected: u64,
     /// For a restore with metadata, the rejected lines of the batch after `last_batch`. The other
     /// entries of that batch may already be stored.
-    #[serde(rename = "passed_over")]
     skipped_lines: Option<SkippedLines>,
     /// The state of the collections at the end of `last_batch`.
-    #[serde(default)]
     pub(super) collections: SkippedCollections,
 }
 
@@ -102,7 +97,7 @@ pub(super) struct InputRange {
 }
 
 impl ImportState {
-    pub(super) fn new(server: &str, with_metadata: bool, key_prefix: &str) -> anyhow::Result<Self> {
+    pub(super) fn new(server: &str, options: &ImportOptions) -> anyhow::Result<Self> {
         let random = getrandom::u64().map_err(|error| {
             anyhow!("cannot get random numbers from the operating system: {error}")
         })?;
@@ -111,8 +106,9 @@ impl ImportState {
             format: FORMAT,
             idempotency_prefix: format!("import-{random:016x}"),
             server: server.to_owned(),
-            with_metadata,
-            key_prefix: key_prefix.to_owned(),
+            with_metadata: options.with_metadata,
+            key_prefix: options.rows.prefix().to_owned(),
+            encoding: options.encoding.name().to_owned(),
             first_batch: None,
             last_batch: None,
             applied_revision: 0,
@@ -125,21 +121,7 @@ impl ImportState {
 
     /// Loads the state of an interrupted import, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
-        let Some(text) = file.read()? else { return Ok(None) };
-        let state: Self = serde_json::from_slice(&text).with_context(|| {
-            format!(
-                "{} is not a valid import state file; specify another file with --state, or start \
-                 over without --resume",
-                file.path().display()
-            )
-        })?;
-
-        ensure!(
-            state.format == FORMAT,
-            "{} was written by another version of kvstore; resume with that version",
-            file.path().display()
-        );
-        Ok(Some(state))
+        file.load(FORMAT, "without --resume")
     }
 
     pub(super) fn save(&self, file: &ResumeFile) -> anyhow::Result<()> {
@@ -148,7 +130,7 @@ impl ImportState {
         })
     }
 
-    /// Returns the offset in the uncompressed input at which the next batch starts.
+    /// Returns the offset in the decoded input at which the next batch starts.
     pub(super) const fn offset(&self) -> u64 {
         match &self.last_batch {
             Some(last_batch) => last_batch.to,
@@ -207,16 +189,17 @@ impl ImportState {
         self.with_metadata
     }
 
-    /// Checks that the import is resumed with the same server, `--with-metadata` setting and
-    /// prefix.
-    pub(super) fn check(
-        &self,
-        server: &str,
-        with_metadata: bool,
-        key_prefix: &str,
-    ) -> anyhow::Result<()> {
+    /// Checks that the import is resumed with the same server, and with the same options that
+    /// decide what is stored.
+    pub(super) fn check(&self, server: &str, options: &ImportOptions) -> anyhow::Result<()> {
         ensure!(
-            self.key_prefix == key_prefix,
+            self.encoding == options.encoding.name(),
+            "the interrupted import used --encoding {}; resume it the same way, or start over \
+             without --resume",
+            self.encoding
+        );
+        ensure!(
+            self.key_prefix == options.rows.prefix(),
             "the interrupted import used --prefix {:?}; resume it the same way, or start over \
              without --resume",
             self.key_prefix
@@ -228,7 +211,7 @@ impl ImportState {
             self.server
         );
         ensure!(
-            self.with_metadata == with_metadata,
+            self.with_metadata == options.with_metadata,
             "the interrupted import ran {} --with-metadata; resume it the same way, or start over \
              without --resume",
             if self.with_metadata { "with" } else { "without" }

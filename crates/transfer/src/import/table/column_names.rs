@@ -1,7 +1,7 @@
 //! Splits the first lines of a CSV file into possible column names, and looks up a column by name.
 
 use super::records::{CsvReader, CsvRecord, WhitespaceMode};
-use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::strip_bom};
+use crate::limits::IMPORT_HEADER_LINES_MAX;
 
 const DELIMITERS: [u8; 3] = *b",;\t";
 
@@ -16,8 +16,7 @@ pub(super) fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {
     // The CR of a CRLF is left out, so that the pair ends only one line.
     let ends = memchr::memchr2_iter(b'\r', b'\n', beginning)
         .filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));
-    let first = beginning.len() - strip_bom(beginning).len();
-    std::iter::once(first).chain(ends.map(|at| at + 1)).take(IMPORT_HEADER_LINES_MAX)
+    std::iter::once(0).chain(ends.map(|at| at + 1)).take(IMPORT_HEADER_LINES_MAX)
 }
 
 /// Splits a line with each possible delimiter, and returns the results that have at least two

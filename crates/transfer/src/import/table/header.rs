@@ -14,7 +14,7 @@ use super::{
 };
 
 pub(crate) struct CsvHeader {
-    /// The number of bytes before the header, such as a byte order mark, titles and empty lines.
+    /// The number of bytes before the header, such as titles and empty lines.
     pub(super) bytes_before: usize,
     pub(super) rows_before: u64,
     pub(super) delimiter: u8,

@@ -2,10 +2,8 @@
 
 use anyhow::bail;
 
-use super::{
-    column_names::{candidates, line_starts, non_empty, position},
-    records::NOT_UTF_8,
-};
+use super::column_names::{candidates, line_starts, non_empty, position};
+use crate::import::input::NOT_UTF_8;
 
 /// The maximum number of column names that an error message lists.
 const COLUMNS_SHOWN_MAX: usize = 10;

@@ -5,11 +5,10 @@
 
 use std::io::{self, BufRead};
 
-use crate::limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX};
-
-/// The error message for input that is not UTF-8.
-pub(super) const NOT_UTF_8: &str = "the text is not UTF-8 and probably uses a Windows encoding; \
-    save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
+use crate::{
+    import::input::NOT_UTF_8,
+    limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX},
+};
 
 const TEXT_AFTER_QUOTE: &str = "unexpected text after a closing quote; enclose a cell that \
     contains quotes in quotes, and double each quote inside it";

@@ -1,7 +1,5 @@
 //! Recognizes CSV rows that have the wrong number of cells or that are probably not data.
 
-use kvstore_text::StrayText;
-
 use super::{header::CsvKind, layout::ColumnLayout, row::CsvRow};
 use crate::import::rows::suspect_keys::key_warning;
 
@@ -24,15 +22,6 @@ pub(super) fn check_cell_count(layout: &ColumnLayout<'_>, cells: &[String]) -> R
     }
 
     if count < layout.cells_min {
-        // A row with a single cell may be left over from pasting, such as a Markdown fence. No
-        // text precedes the cell, so the first argument of `at` is empty.
-        if let [cell] = cells
-            && let Some(stray @ (StrayText::MarkdownFence | StrayText::Invisible(_))) =
-                StrayText::at("", cell.trim())
-        {
-            return Err(stray.message("the start of the row"));
-        }
-
         let cells = kvstore_text::counted(count as u64, "cell", "cells");
         return Err(format!(
             "the row has {cells} but the header has {columns} columns; the input may be \

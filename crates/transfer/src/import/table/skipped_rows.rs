@@ -3,18 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 
 use super::{
     header::{CsvHeader, CsvKind},
     records::{CsvReader, CsvRecord},
 };
-use crate::{
-    import::{
-        batcher::{Batcher, losses::Occurrences},
-        record::{ParsedLine, SourceRecord},
-    },
-    text_encoding::strip_bom,
+use crate::import::{
+    batcher::{Batcher, losses::Occurrences},
+    input::NOT_UTF_8,
+    record::{ParsedLine, SourceRecord},
 };
 
 /// The number of rows that were skipped for each reason, and the first few row numbers.
@@ -40,7 +38,7 @@ impl<'a> SkippedRows<'a> {
         cells_min: usize,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
-        let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
+        let text = str::from_utf8(preamble).ok().context(NOT_UTF_8)?.replace("\r\n", "\n");
         let header_row = self.header.rows_before + 1;
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
