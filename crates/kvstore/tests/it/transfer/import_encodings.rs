@@ -204,6 +204,7 @@ fn malformed_text_is_an_error_even_at_the_end_of_the_input() {
             let bytes = [&saved.bytes(before), incomplete, &(saved.encode)(after)].concat();
             for input in INPUTS {
                 let output = importer.import(input, &bytes, &["--encoding", saved.label]);
+                assert_refused(&output, "the text is not ");
                 assert_refused(&output, "--encoding");
             }
         }
