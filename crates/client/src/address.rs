@@ -21,7 +21,7 @@ pub enum AddressError {
          supported"
     )]
     Scheme {
-        /// The rejected URL.
+        /// The rejected URL, without its credentials.
         url: String,
         /// The unsupported scheme.
         scheme: String,
@@ -29,7 +29,7 @@ pub enum AddressError {
     /// The URL cannot be parsed, or it contains credentials, a query or a fragment.
     #[error("the server URL {url:?} is invalid: {reason}; write it as http://host:port")]
     Malformed {
-        /// The rejected URL.
+        /// The rejected URL, without its credentials.
         url: String,
         /// Why the URL is invalid.
         reason: String,
@@ -55,15 +55,20 @@ pub(crate) struct ServerAddress(String);
 impl ServerAddress {
     pub(crate) fn parse(text: &str) -> Result<Self, AddressError> {
         let text = text.trim();
+        // An error must not show the password, even if the URL cannot be parsed.
+        let shown = match text.rsplit_once('@') {
+            Some((_credentials, host)) => format!("(hidden)@{host}"),
+            None => text.to_owned(),
+        };
         if !text.contains("://") {
-            return Err(AddressError::NoScheme(text.into()));
+            return Err(AddressError::NoScheme(shown));
         }
 
         let malformed =
-            |reason: &str| AddressError::Malformed { url: text.into(), reason: reason.into() };
+            |reason: &str| AddressError::Malformed { url: shown.clone(), reason: reason.into() };
         let url = Url::parse(text).map_err(|error| malformed(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(AddressError::Scheme { url: text.into(), scheme: url.scheme().into() });
+            return Err(AddressError::Scheme { url: shown, scheme: url.scheme().into() });
         }
         if !url.username().is_empty() || url.password().is_some() {
             return Err(malformed("it contains a user name or password"));

@@ -97,7 +97,15 @@ pub fn explain_syntax_error(
     let offset = column_index + usize::from(reason.starts_with("control character"));
     let (before, rest) = line.split_at(line.floor_char_boundary(offset));
     let found = rest.chars().next()?;
-    Some(format!("{reason} at {}, found {found:?}", format_position(before)))
+    Some(format!("{reason} at {}, found {}", format_position(before), name_character(found)))
+}
+
+/// Shows an unexpected character. A byte order mark is named, because it is invisible in an editor.
+pub(crate) fn name_character(character: char) -> String {
+    if character == '\u{feff}' {
+        return "a byte order mark (U+FEFF), as between files that were joined".to_owned();
+    }
+    format!("{character:?}")
 }
 
 /// Describes the word at `column_index` of `line` if it is `NaN` or an infinity, which Python

@@ -11,7 +11,7 @@ use regex_lite::Regex;
 use super::paths::{expand_tilde, holds_store};
 
 /// Text that a shell or a template should have replaced. A name after `$` must not mix upper and
-/// lower case, because a random password can start with `$`.
+/// lower case with digits inside it, because a random password can start with `$`.
 #[expect(clippy::unwrap_used, reason = "the pattern is a constant")]
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
     let forms = [
@@ -20,6 +20,7 @@ static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
         r"\$env:\w+",
         r"\$[A-Z_][A-Z_\d]*\b",
         r"\B\$[a-z_][a-z_\d]*\b",
+        r"\B\$[A-Za-z_]+\d?\b",
         r"%[A-Za-z_]([A-Za-z_]\w*)?%",
         r"\{\{.*\}\}",
         r"<.*>",
@@ -68,8 +69,8 @@ fn check_directory_name(name: &str, text: &str) -> anyhow::Result<()> {
 fn check_edges(name: &str, text: &str) -> anyhow::Result<()> {
     if text.trim() != text {
         bail!(
-            "{name} starts or ends with whitespace; remove it, and save env files with LF line \
-             endings instead of CRLF"
+            "{name} starts or ends with whitespace; remove it. If it comes from an env file, save \
+             that with LF line endings instead of CRLF"
         );
     }
 

@@ -117,6 +117,8 @@ fn without_secrets(argument: &Arg, value: String) -> String {
         without_password(&value)
     } else if argument.is_hide_env_values_set() {
         HIDDEN.to_owned()
+    } else if value.contains("://") {
+        without_password(&value)
     } else {
         value
     }

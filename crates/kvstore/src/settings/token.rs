@@ -21,8 +21,10 @@ pub(crate) fn check_token(name: &str, token: &str) -> anyhow::Result<()> {
 
 /// Reads a token from a file, ignoring the line breaks at its end.
 pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
-    let text = kvstore_text::read_text(path)
-        .with_context(|| format!("cannot read the token from {}", path.display()))?;
+    // The error omits the path, which is the token itself if the two settings were confused.
+    let text = kvstore_text::read_text(path).context(
+        "cannot read the token from the file that token_file (KVSTORE_TOKEN_FILE) names",
+    )?;
     let token = text.trim_end_matches(['\r', '\n']);
     check_token("the token", token)
         .with_context(|| format!("{} does not contain a valid token", path.display()))?;

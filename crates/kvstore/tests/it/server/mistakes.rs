@@ -109,6 +109,7 @@ fn mistaken_secret_is_refused_from_every_source() {
         ("is a placeholder", &["${S3CRET}", "${S3CRET:-a}", "$S3CRET", "$s3cret", "$X"][..]),
         ("is a placeholder", &["$(cat s3cret)", "`s3cret`", "%KV_S3CRET%", "%X%", "$env:s3cret"]),
         ("is a placeholder", &["{{s3cret}}", "${{ secrets.s3cret }}", "<s3cret>", "undefined"]),
+        ("is a placeholder", &["$Token", "$rootToken", "$KvstoreToken2"]),
         ("is enclosed in quotes", &["\"s3cret\"", "'s3cret'", "\"\"", "“s3cret”"]),
         ("ends with whitespace", &[" s3cret", "s3cret\t", "s3cret\u{a0}", " "]),
         ("is the path of a file", &[file.to_str().expect("UTF-8"), "../home/s3cret", "~/s3cret"]),
@@ -185,6 +186,7 @@ fn mistaken_directory_is_refused_from_every_source() {
     let dirs = UserDirs::new();
     for (cause, paths) in [
         ("contains a placeholder", &["$HOME/data", "~/${APP}", "/srv/$app", "data-$ENV"][..]),
+        ("contains a placeholder", &["$dataDir2", "$dataDir/kv"]),
         ("contains a placeholder", &["%APPDATA%/data", "$(pwd)/data", "{{ dir }}", "<dir>"]),
         ("starts with ~USER", &["~ada/data"]),
         ("is enclosed in quotes", &["\"data\""]),
@@ -268,12 +270,20 @@ fn invalid_value_is_refused_without_showing_a_secret() {
         ("config", "REPLICA_NODES", "\"a,b,c\"", "replica_nodes is enclosed in quotes"),
         ("config", "KVSTORE_DATABASE_URL", "'postgres://a:s3cret@h'", "database_url is enclosed"),
         ("list", "KVSTORE_URL", "\"http://a:s3cret@127.0.0.1:0\"", "enclosed in quotes"),
+        ("list", "KVSTORE_URL", "http://a:s3cret@127.0.0.1:0", "a user name or password"),
+        ("list", "KVSTORE_URL", "redis://:s3cret@127.0.0.1:0", "has the scheme"),
+        ("list", "KVSTORE_URL", "a:s3cret@127.0.0.1:0", "has no scheme"),
+        ("config", "REPLICA_NODES", "http://a:s3cret@h:x,b,c", "invalid port"),
+        ("config", "KVSTORE_TOKEN_FILE", "s3cret", "cannot read the token"),
         ("config", "POSTGRES_HOST", "${HOST}", "postgres_host contains"),
         ("config", "KVSTORE_ARCHIVE", "s3://id:s3cret$PART@bucket/x", "must be just s3://"),
         ("config", "KVSTORE_ARCHIVE", "\"s3://id:s3cret@bucket/x\"", "credentials"),
     ] {
         assert_rejected(&dirs.run(&[command], &[(name, value)]), cause);
     }
+
+    let shown = expect_exit(&dirs.run(&["config", "--node-url", "ftp://a:s3cret@h"], &[]), 0);
+    assert!(!shown.contains("s3cret"), "{shown}");
 
     for line in ["token = s3cret", "token = \"s3cret", "token: \"s3cret\"", "token = “s3cret”"]
     {

@@ -35,7 +35,7 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
             "line 3: ttl must be a positive number of seconds, or be empty for no expiry; got -1",
         ),
         (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
-        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: the text is not UTF-8; name its"),
+        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: the text is not UTF-8. If the whole"),
         (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),
         (b"{\"key\":\"k\",\"value\":\"v\",\"encoding\":\"hex\"}", "only \"base64\" is supported"),
     ];
@@ -374,6 +374,7 @@ fn stray_character_is_shown_in_every_format() {
             variants.extend([
                 (format!("```text\n{valid}\n```\n"), "'`'"),
                 (format!("{valid}\n~~~"), "found '~'"),
+                (format!("{valid}\n\u{feff}{valid}"), "found a byte order mark"),
                 (format!("{before},}}{after}"), "found '}'"),
                 (format!("{valid},\n"), "found ','"),
                 (valid.replacen('"', "\"\t", 1), r"found '\t'"),

@@ -24,8 +24,9 @@ use self::{
 use crate::{compression::Compression, files::read_error_message};
 
 /// The error message for a line, row or value that is not UTF-8.
-pub(super) const NOT_UTF_8: &str = "the text is not UTF-8; name its encoding, as in --encoding \
-    windows-1252, or save it as UTF-8, which spreadsheets call \"CSV UTF-8\"";
+pub(super) const NOT_UTF_8: &str = "the text is not UTF-8. If the whole file has another encoding \
+    and no byte order mark, start over and name that encoding, as in --encoding windows-1252. \
+    Otherwise, correct the text and save it as UTF-8, which spreadsheets call \"CSV UTF-8\"";
 
 const UTF_8_BOM: &[u8] = "\u{feff}".as_bytes();
 

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 
 use self::{array::ArrayScanner, text_position::TextPosition};
 use super::input::NOT_UTF_8;
+use crate::json::name_character;
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
@@ -167,7 +168,7 @@ impl<'r> JsonReader<'r> {
         let column = self.position.column();
         let reason = match rest.utf8_chunks().next().map(|chunk| chunk.valid().chars().next()) {
             Some(Some(found)) => {
-                format!("expected {expected} at column {column}, found {found:?}")
+                format!("expected {expected} at column {column}, found {}", name_character(found))
             }
             Some(None) => NOT_UTF_8.to_owned(),
             None => TRUNCATED.to_owned(),
