@@ -10,7 +10,7 @@ use super::{
     loss_check::{LogRemainder, TornTail, inspect_logs},
 };
 
-/// What is special about a database if it has format 1. For any other database, this is empty.
+/// The findings about a database that has format 1. For any other database, this is empty.
 #[derive(Default)]
 pub(crate) struct Format1Inspection {
     is_unconverted: bool,

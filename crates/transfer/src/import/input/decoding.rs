@@ -25,7 +25,7 @@ enum DecodingState {
 }
 
 impl<R: BufRead> DecodingReader<R> {
-    /// The decoder needs room for a whole character, which the buffer guarantees.
+    /// The decoder needs space for a whole character, which the buffer guarantees.
     pub(super) fn buffered(inner: R, encoding: &'static Encoding) -> BufReader<Self> {
         let decoder = encoding.new_decoder();
         let reader = Self { inner, decoder, bytes_read: 0, state: DecodingState::Reading };
