@@ -5,8 +5,10 @@ use std::{env, path::Path, process::Command};
 #[expect(clippy::disallowed_methods, reason = "Cargo sets this variable")]
 fn main() {
     println!("cargo::rerun-if-env-changed=KVSTORE_COMMIT");
-    if env::var_os("KVSTORE_COMMIT").is_some_and(|commit| !commit.is_empty()) {
-        return;
+    if let Ok(commit) = env::var("KVSTORE_COMMIT")
+        && !commit.is_empty()
+    {
+        return record(&commit);
     }
 
     // An unpacked source archive may be inside an unrelated repository.
@@ -15,7 +17,7 @@ fn main() {
     }
 
     if let Some(commit) = git(&["rev-parse", "--short=8", "HEAD"]) {
-        println!("cargo::rustc-env=KVSTORE_COMMIT={commit}");
+        record(&commit);
     }
 
     // Run again after a checkout, which changes `HEAD`, or a commit, which appends to `logs/HEAD`.
@@ -26,6 +28,11 @@ fn main() {
             println!("cargo::rerun-if-changed={path}");
         }
     }
+}
+
+/// `cargo run` passes the variable to the server, so its name must not look like a setting.
+fn record(commit: &str) {
+    println!("cargo::rustc-env=BUILT_FROM_COMMIT={commit}");
 }
 
 /// Returns the output of a Git command, or `None` if the command fails.

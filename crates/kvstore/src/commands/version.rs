@@ -8,7 +8,7 @@ use kvstore_embedded::DATA_FORMAT;
 use crate::{exit::Exit, terminal::output::OutputArgs};
 
 /// The commit hash, which `build.rs` sets for a build from a Git checkout.
-const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
+const COMMIT: Option<&str> = option_env!("BUILT_FROM_COMMIT");
 
 /// Print the version and the supported data formats
 #[derive(Debug, Args)]
