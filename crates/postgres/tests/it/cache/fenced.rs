@@ -279,11 +279,15 @@ async fn stays_consistent_when_redis_restarts_with_old_data() {
     // The cached entry must not expire while Redis is down.
     redis_command::<()>(&redis, &["PERSIST", "kv:k"]).await;
     redis_command::<()>(&redis, &["SAVE"]).await;
+    let saved: Option<Vec<u8>> = redis_command(&redis, &["GET", "kv:k"]).await;
+    assert!(saved.is_some(), "Redis should have saved the old entry");
     one.put("k", "new").await;
     redis.kill().expect("Redis should stop");
     redis.restart().expect("Redis starts");
-    let old: Option<Vec<u8>> = redis_command(&redis, &["GET", "kv:k"]).await;
-    assert!(old.is_some(), "Redis should have the old entry again");
+    // A node may delete the old entry as soon as it reconnects, so a GET would race with it.
+    let info: String = redis_command(&redis, &["INFO", "persistence"]).await;
+    let loaded = info.lines().find_map(|line| line.strip_prefix("rdb_last_load_keys_loaded:"));
+    assert!(loaded.is_some_and(|keys| keys != "0"), "Redis should have loaded its file: {info}");
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("new"));
         assert_eq!(one.value("k").await.as_deref(), Some("new"));
