@@ -96,7 +96,7 @@ async fn cancel(token: &CancelToken, target: ConnectTarget) {
     let port = target.port(0);
     let tls = target.tls;
 
-    match (target.config.get_hosts(), target.config.get_hostaddrs()) {
+    match (target.hosts.as_slice(), target.addresses.as_slice()) {
         ([Host::Tcp(name)], []) => {
             if let Ok(stream) = TcpStream::connect((name.as_str(), port)).await {
                 send(token, stream, tls, name).await;
@@ -157,5 +157,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WaitForPeerClose<S> {
                 return Poll::Ready(Ok(()));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_testkit::PostgresServer;
+    use tokio_postgres::error::SqlState;
+
+    use super::*;
+    use crate::database::{config::PostgresConfig, connect::target::EstablishedConnection};
+
+    #[tokio::test]
+    async fn cancel_request_goes_to_the_worker_and_not_to_the_coordinator() {
+        let (worker, dir) = (PostgresServer::shared().unwrap(), tempfile::tempdir().unwrap());
+        let coordinator = format!("host={} user=postgres", dir.path().display());
+        let config = PostgresConfig::from_url(&coordinator).unwrap();
+        let target = config.target.for_server("127.0.0.1", worker.port()).unwrap();
+        let EstablishedConnection { client, driver, .. } = target.connect().await.unwrap();
+        tokio::spawn(driver);
+
+        // A request that arrives before the statement has no effect.
+        let cancel_repeatedly = async {
+            loop {
+                cancel(&client.cancel_token(), target.clone()).await;
+                kvstore_testkit::pause().await;
+            }
+        };
+        let result = tokio::select! {
+            result = client.batch_execute("SELECT pg_sleep(30)") => result,
+            never = cancel_repeatedly => never,
+        };
+        assert_eq!(result.unwrap_err().code(), Some(&SqlState::QUERY_CANCELED));
     }
 }

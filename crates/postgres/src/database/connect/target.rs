@@ -45,8 +45,8 @@ pub(crate) struct EstablishedConnection {
 pub(crate) struct ConnectTarget {
     pub(crate) config: Config,
     /// These replace the hosts and addresses in `config`, which cannot be removed from it.
-    hosts: Vec<Host>,
-    addresses: Vec<IpAddr>,
+    pub(super) hosts: Vec<Host>,
+    pub(super) addresses: Vec<IpAddr>,
     /// Either one port for all hosts, or one port per host.
     ports: Vec<u16>,
     pub(super) tls: PostgresTlsConnector,
