@@ -94,6 +94,12 @@ pub(crate) const TOMBSTONE_SECONDS: u64 = 120;
 /// load uses, because the sweeper changes each expired row twice. It first turns the row into a
 /// tombstone and later deletes it.
 pub(crate) const RECLAIM_CONNECTIONS_MAX: usize = 2 * DATABASE_GROUPS_MAX;
+/// How often the store clock is saved. It moves back by up to this time with the database's clock.
+pub(crate) const CLOCK_SAVE_MS: u64 = 1_000;
+/// How often it is saved while it is ahead of the database's clock.
+pub(crate) const CLOCK_SAVE_WHILE_AHEAD_MS: u64 = 100;
+/// A write whose time is further ahead of the saved time has that time saved at once.
+pub(crate) const CLOCK_UNSAVED_MICROS_MAX: i64 = 1_250_000;
 /// How many sweep intervals pass between two samples of the database's statistics.
 pub(crate) const STATISTICS_INTERVAL_SWEEPS: u32 = 10;
 /// How many sweep intervals pass between two checks of the Citus workers.

@@ -25,7 +25,7 @@ use super::{
         startup::{FirstContact, connect_and_check},
         statistics::DatabaseStatistics,
     },
-    expiry::{saved_time::SavedTime, sweeper::Sweeper},
+    expiry::{clock_keeper::ClockKeeper, saved_time::SavedTime, sweeper::Sweeper},
     feed::{ChangeFeed, FeedTrimmer},
     fence::FenceTables,
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
@@ -96,7 +96,7 @@ impl PostgresStore {
             router.load_first_map().await?;
         }
 
-        store.maintenance = store.start_maintenance(&context.config);
+        store.maintenance = store.start_maintenance(&context);
         Ok(Arc::new(store))
     }
 
@@ -132,8 +132,9 @@ impl PostgresStore {
     }
 
     /// Starts the periodic jobs, unless the configuration disables them.
-    fn start_maintenance(&self, config: &PostgresConfig) -> Vec<BackgroundTask> {
-        let mut tasks = self.router.as_ref().map(Router::start_tasks).unwrap_or_default();
+    fn start_maintenance(&self, context: &Arc<TableContext>) -> Vec<BackgroundTask> {
+        let config = &context.config;
+        let mut tasks = Vec::from_iter(self.router.as_deref().map(Router::start_route_check));
         let Some(every) = config.reclaim_every else { return tasks };
 
         let pool = &self.pool;
@@ -141,6 +142,7 @@ impl PostgresStore {
         let statistics = Arc::clone(&self.statistics);
         let monitor = WorkerMonitor(Arc::clone(pool));
         tasks.extend([
+            BackgroundTask::spawn(ClockKeeper::new(context).run()),
             BackgroundTask::repeat(pool, every, trimmer),
             BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, statistics),
             BackgroundTask::repeat(pool, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),

@@ -8,6 +8,11 @@
 //! (`ExpiryConfirmer::save_expiry`), and statements used for writes read the saved time together
 //! with the clock.
 //!
+//! TTLs must also keep running out. The nodes therefore save the time once a second
+//! (`expiry/clock_keeper.rs`), and the store clock continues from the saved time at two thirds of the
+//! normal speed until the database's clock has caught up. At half speed, the unsaved second would make
+//! a TTL last more than twice as long.
+//!
 //! Each write gives a row a later timestamp than it had before, even if the database's clock was
 //! set back. A row's timestamp can therefore be ahead of the store clock. That does not make other
 //! rows expire early, because row timestamps never advance the store clock.
@@ -24,9 +29,11 @@ use std::sync::{
 use kvstore_storage::{Clock, StoreError, SystemClock};
 use kvstore_types::Timestamp;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio_postgres::Row;
 
 use super::{
+    limits::CLOCK_UNSAVED_MICROS_MAX,
     pool::{ConnectionPool, retried},
     rows::{self, CLOCK_MICROS},
 };
@@ -55,24 +62,42 @@ pub(super) struct ClockReading {
 pub(super) struct PostgresStoreClock {
     source: TimeSource,
     saved: AtomicI64,
+    /// The store clock is never earlier than this number plus `slow_micros`.
+    floor_offset: AtomicI64,
+    /// The time of a write that was far ahead of the saved time, and the signal to save it.
+    unsaved: AtomicI64,
+    has_unsaved: Notify,
     /// The estimate of the database's clock at one instant, in microseconds.
     estimate: Mutex<Option<(BootInstant, i64)>>,
 }
 
 impl PostgresStoreClock {
     pub(super) fn new(source: TimeSource) -> Self {
-        Self { source, saved: AtomicI64::new(0), estimate: Mutex::default() }
+        Self {
+            source,
+            saved: AtomicI64::new(0),
+            floor_offset: AtomicI64::new(i64::MIN),
+            unsaved: AtomicI64::new(0),
+            has_unsaved: Notify::new(),
+            estimate: Mutex::default(),
+        }
     }
 
     /// Returns the store clock for a statement, given the reading of the database's clock that it
     /// returned, in microseconds.
     pub(super) fn at(&self, database_micros: i64) -> ClockReading {
-        let clock = match &self.source {
+        let saved = self.saved();
+        let floor = self.floor_offset.load(Ordering::Acquire).saturating_add(self.slow_micros());
+        let at = self.source_time(database_micros).max(Timestamp::from_micros(floor)).max(saved);
+        ClockReading { at, saved }
+    }
+
+    /// Returns the time that the store clock follows unless it is ahead.
+    pub(super) fn source_time(&self, database_micros: i64) -> Timestamp {
+        match &self.source {
             TimeSource::Database => Timestamp::from_micros(database_micros),
             TimeSource::Injected(clock) => clock.now(),
-        };
-        let saved = self.saved();
-        ClockReading { at: clock.max(saved), saved }
+        }
     }
 
     /// Returns the store clock from a row that has the database's clock in `column` and the saved
@@ -135,9 +160,34 @@ impl PostgresStoreClock {
     /// Records a saved time.
     pub(super) fn observe_saved(&self, micros: i64) {
         self.saved.fetch_max(micros, Ordering::AcqRel);
+        self.floor_offset.fetch_max(micros.saturating_sub(self.slow_micros()), Ordering::AcqRel);
     }
 
     pub(super) fn saved(&self) -> Timestamp {
         Timestamp::from_micros(self.saved.load(Ordering::Acquire))
+    }
+
+    /// Has the time of a write saved at once after a jump, which may be corrected within the second.
+    /// The reading must not come from a Citus worker, whose clock affects only its own keys.
+    pub(super) fn observe_write(&self, now: ClockReading) {
+        if now.at.as_micros().saturating_sub(now.saved.as_micros()) > CLOCK_UNSAVED_MICROS_MAX {
+            self.unsaved.fetch_max(now.at.as_micros(), Ordering::AcqRel);
+            self.has_unsaved.notify_one();
+        }
+    }
+
+    /// Waits until `observe_write` has found a time to save, and returns it.
+    pub(super) async fn unsaved_write(&self) -> Timestamp {
+        self.has_unsaved.notified().await;
+        Timestamp::from_micros(self.unsaved.swap(0, Ordering::AcqRel))
+    }
+
+    /// Reads a clock that has an arbitrary start, and runs at two thirds of the normal speed.
+    fn slow_micros(&self) -> i64 {
+        let micros = match &self.source {
+            TimeSource::Database => rows::micros(BootInstant::default().elapsed()),
+            TimeSource::Injected(clock) => clock.now().as_micros(),
+        };
+        micros / 3 * 2
     }
 }

@@ -89,9 +89,10 @@ impl ShiftedDeployment {
     }
 
     /// Returns the time behind which the store clock on PostgreSQL does not move back.
-    pub(super) fn saved_time(&self) -> Option<String> {
-        let query = "SELECT value FROM kv_meta WHERE name = 'store_time'";
-        Some(self.postgres.as_ref()?.sql("postgres", query).expect("a result"))
+    pub(super) fn saved_time(&self) -> i64 {
+        let query = "SELECT coalesce(max(value), 0) FROM kv_meta WHERE name = 'store_time'";
+        let postgres = self.postgres.as_ref().expect("PostgreSQL");
+        postgres.sql("postgres", query).expect("a result").parse().expect("a number")
     }
 
     pub(super) fn server(&self) -> &ServerProcess {

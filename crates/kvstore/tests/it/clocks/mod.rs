@@ -5,6 +5,7 @@ mod deployment;
 mod expired_fields;
 mod hidden_keys;
 mod probation;
+mod running_ttls;
 
 use std::{path::Path, thread};
 
@@ -65,15 +66,13 @@ impl ClockCase {
 
         change_clock(&mut deployment, self.starts, self.error);
         self.check_clock(&deployment, during, self.error);
-        // On PostgreSQL, the store clock stops until the database clock has caught up.
-        if self.kind != Postgres || during == self.error {
-            expire_lock(&deployment, "new-lock");
-        }
+        expire_lock(&deployment, "new-lock");
         deployment.query("DEL logged-out");
         let mistake_during = make_mistake(&deployment, during > self.error);
 
         change_clock(&mut deployment, self.ends, 0);
         self.check_clock(&deployment, after, 0);
+        expire_lock(&deployment, "late-lock");
         deployment.query("SET new-session 1 EX 3600");
         let mistake_after = make_mistake(&deployment, after > 0);
         let keeps_session = u8::from(self.starts != BeforeFirstStart && after == 0);
@@ -163,13 +162,8 @@ fn change_clock(deployment: &mut ShiftedDeployment, phase: Phase, error: i64) {
 }
 
 fn expire_lock(deployment: &ShiftedDeployment, key: &str) {
-    // PostgreSQL saves the time only if a read finds the expired row before the sweeper removes it.
-    let saved = deployment.saved_time();
-    eventually("a read sees the expiry", || {
-        deployment.query(&format!("SET {key} owner PX 50"));
-        eventually("the lock expires", || deployment.query(&format!("EXISTS {key}")) == ":0");
-        saved.is_none() || deployment.saved_time() != saved
-    });
+    deployment.query(&format!("SET {key} owner PX 50"));
+    eventually("the lock expires", || deployment.query(&format!("EXISTS {key}")) == ":0");
     deployment.query("SET later 1");
 }
 

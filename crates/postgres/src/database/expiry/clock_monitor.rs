@@ -15,7 +15,7 @@ const MICROS_PER_SECOND: i64 = 1_000_000;
 pub(super) struct ClockMonitor {
     /// The previous reading and the time at which it was taken.
     previous: Option<(Instant, i64)>,
-    /// Whether the store clock is paused until the database's clock catches up.
+    /// Whether the store clock is slowed until the database's clock catches up.
     is_behind: bool,
 }
 
@@ -30,8 +30,8 @@ impl ClockMonitor {
             let seconds_rounded_up = behind / MICROS_PER_SECOND + 1;
             tracing::warn!(
                 seconds = seconds_rounded_up,
-                "the database's clock was ahead and has been set back; no entries expire until it \
-                 catches up with the time that it had reached"
+                "the database's clock has been set back; TTLs last longer until it has caught up \
+                 with the store clock"
             );
         }
 

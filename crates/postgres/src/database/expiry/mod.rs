@@ -18,6 +18,7 @@
 //! An expired row that still needs these rules has *just expired* (`visibility.rs`). `sweeper.rs`
 //! removes expired rows in the background.
 
+pub(super) mod clock_keeper;
 mod clock_monitor;
 pub(super) mod confirmation;
 pub(super) mod gauges;

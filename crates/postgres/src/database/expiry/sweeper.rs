@@ -1,5 +1,5 @@
 //! The expiry sweeper, which every node runs. It reclaims the rows that have expired, and prunes
-//! old idempotency records. It also monitors the database's clock, which it reads anyway.
+//! old idempotency records.
 //!
 //! To *reclaim* an expired entry, the sweeper turns it into a tombstone with the same revision. A
 //! tombstone has an expiry time too, and is then deleted. A row that is written concurrently is
@@ -23,7 +23,6 @@ use kvstore_types::Timestamp;
 use tokio_postgres::types::ToSql;
 
 use super::{
-    clock_monitor::ClockMonitor,
     gauges::{GaugeShare, SweepGauges},
     idempotency_pruner::IdempotencyPruner,
 };
@@ -53,7 +52,6 @@ pub(crate) struct Sweeper {
     main_pool: Arc<ConnectionPool>,
     gauges: GaugeShare,
     clock: Arc<PostgresStoreClock>,
-    clock_monitor: ClockMonitor,
     idempotency_records: IdempotencyPruner,
     rounds_until_size_check: u32,
     /// The expiry time at which the next search starts. Starting there skips the index entries of
@@ -90,7 +88,6 @@ impl Sweeper {
             main_pool: Arc::clone(main_pool),
             gauges: GaugeShare::new(gauges),
             clock: Arc::clone(clock),
-            clock_monitor: ClockMonitor::default(),
             idempotency_records: IdempotencyPruner::new(idempotency_bytes),
             rounds_until_size_check: 0,
             search_from: i64::MIN,
@@ -113,7 +110,6 @@ impl Sweeper {
     async fn sweep(&mut self) -> Result<Backlog, StoreError> {
         let clock_row = self.clock.query(&self.pool).await?;
         let now = self.clock.read(&clock_row, CLOCK_MICROS)?;
-        self.clock_monitor.observe(rows::column(&clock_row, CLOCK_MICROS)?, now.saved);
 
         let oldest_expiry = self.oldest_expiry(now.at).await?;
         let span = ExpiredSpan { oldest: oldest_expiry.unwrap_or(now.at), now: now.at };

@@ -94,7 +94,7 @@ impl RevisionBlocks {
                 &pooled.statements.allocate_revisions,
                 &[&count, &checks_key_locks],
             ))?;
-            clock.read(&row, CLOCK_MICROS)?;
+            clock.observe_write(clock.read(&row, CLOCK_MICROS)?);
 
             let revisions = allocated_revisions(&row)?;
             let is_above_floor = revisions.first().is_some_and(|lowest| *lowest > floor);

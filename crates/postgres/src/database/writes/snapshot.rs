@@ -138,6 +138,9 @@ impl SnapshotReader {
 
         let database_micros: i64 = rows::column(allocation, CLOCK_MICROS)?;
         let now = self.clock.read(allocation, CLOCK_MICROS)?;
+        if !self.pool.is_for_shard() {
+            self.clock.observe_write(now);
+        }
         let server = rows::number(allocation, CLOCK_SERVER)?;
         self.pool.record_server(server);
 
