@@ -143,7 +143,9 @@ test-image: root-access deps ## Build the container image with Buildah, and keep
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
 
-test-citus: deps-test ## Crash and stop the workers of a Citus cluster, after you have installed Citus
+test-citus: deps-test ## Crash the workers of a Citus cluster and change its shards, after you have installed Citus
+	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
+	export KVSTORE_TEST_EARLIER_BINARY && \
 	$(RUN_TESTS) --jobs 1
 
 models: deps-test ## Run the protocol model checks with larger bounds than make test-system uses

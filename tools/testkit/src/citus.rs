@@ -60,6 +60,14 @@ impl CitusCluster {
         Ok(citus)
     }
 
+    /// Starts a server that has the extension, but is not yet a worker.
+    ///
+    /// # Errors
+    /// The same as for `start`.
+    pub fn start_spare_server(options: &PostgresOptions) -> Result<PostgresServer> {
+        start_server(options)
+    }
+
     /// Returns the port under which Citus knows a worker.
     #[must_use]
     pub fn port_of(&self, worker: &PostgresServer) -> u16 {

@@ -122,18 +122,33 @@ impl PostgresServer {
         self.copy_with(|_| Ok(()))
     }
 
-    /// Like [`Self::copy`], but the copy is a standby that every later commit waits for.
+    /// Like [`Self::copy`], but the copy is a standby. It names itself after its address, by which
+    /// Citus recognizes a clone.
     ///
     /// # Errors
     /// The same as for `copy`.
-    pub fn synchronous_standby(&self) -> Result<Self> {
+    pub fn standby(&self) -> Result<Self> {
         let (dir, port) = (self.dir.display(), self.port);
-        let source = format!("primary_conninfo = 'host={dir} port={port} user=postgres'\n");
+        let source = format!(
+            "primary_conninfo = 'host={dir} port={port} user=postgres application_name=127.0.0.1'\n"
+        );
         let standby = self.copy_with(|data| {
             fs::write(data.join("postgresql.auto.conf"), source)?;
             Ok(fs::write(data.join("standby.signal"), "")?)
         })?;
 
+        wait_until("the standby to connect", STARTUP_TIMEOUT, || {
+            Ok(self.sql("postgres", "SELECT state FROM pg_stat_replication")? == "streaming")
+        })?;
+        Ok(standby)
+    }
+
+    /// Like [`Self::standby`], but every later commit waits for the standby.
+    ///
+    /// # Errors
+    /// The same as for `copy`.
+    pub fn synchronous_standby(&self) -> Result<Self> {
+        let standby = self.standby()?;
         self.sql("postgres", "ALTER SYSTEM SET synchronous_standby_names = '*'")?;
         self.sql("postgres", "SELECT pg_reload_conf()")?;
         wait_until("the standby to catch up", STARTUP_TIMEOUT, || {

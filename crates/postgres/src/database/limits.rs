@@ -110,8 +110,22 @@ pub(crate) const WORKER_CONNECT_MS_MAX: u64 = 2_000;
 pub(crate) const WORKER_CHECK_MS_MAX: u64 = 5_000;
 /// How often a node that routes to workers reloads its map of the shards.
 pub(crate) const SHARD_MAP_RELOAD_MS: u64 = 1_000;
-/// A misrouted request causes an earlier reload, but only this long after the previous one.
-pub(crate) const SHARD_MAP_PAUSE_MS: u64 = 20;
+/// How often it renews its lease, and checks whether another session waits for the lease's locks.
+pub(crate) const LEASE_RENEW_MS: u64 = 250;
+/// How long a renewal lasts. The coordinator keeps the session of a stalled node for longer, which is
+/// `DATABASE_IDLE_IN_TRANSACTION_MS_MAX`.
+pub(crate) const LEASE_VALID_MS: u64 = 3_000;
+/// How long the node waits for each lock of a lease. This is well below PostgreSQL's default
+/// `deadlock_timeout`, so that the node gives up before a command of Citus is aborted.
+pub(crate) const LEASE_LOCK_MS_MAX: u64 = 100;
+/// How long it waits for its direct writes before it ends a lease. By then, a worker has aborted a
+/// transaction whose commit is late.
+pub(crate) const LEASE_DRAIN_MS_MAX: u64 =
+    DATABASE_IDLE_IN_TRANSACTION_MS_MAX + DATABASE_LOCK_MS_MAX;
+/// How often it checks whether those writes have finished.
+pub(crate) const LEASE_DRAIN_POLL_MS: u64 = 20;
+/// How many names the search for a shard's legacy route tries.
+pub(crate) const LEGACY_ROUTE_TRIES_MAX: u32 = 50_000;
 /// The maximum number of revisions that such a node allocates in advance.
 pub(crate) const REVISION_BLOCK_MAX: usize = 1_024;
 /// How long it may use them. A key whose tombstone has been removed could otherwise get a lower

@@ -93,7 +93,7 @@ impl PostgresStore {
         if let Some(router) = &store.router
             && first_contact == FirstContact::Connected
         {
-            router.load_first_map().await?;
+            router.wait_for_first_map().await?;
         }
 
         store.maintenance = store.start_maintenance(&context);

@@ -30,7 +30,7 @@ const DATABASE_URL_VAR: &str = "KVSTORE_TEST_DATABASE_URL";
 /// Drops everything that kvstore creates in a database.
 const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, \
     kv_fence_nodes, kv_changes, kv_commits, refinery_schema_history; DROP SEQUENCE IF EXISTS \
-    kv_revision, kv_change_steps; DROP FUNCTION IF EXISTS kv_capture, kv_advance, kv_enter";
+    kv_revision, kv_change_steps; DROP FUNCTION IF EXISTS kv_capture, kv_advance, kv_enter, kv_lease";
 
 /// Empties a test database for reuse, because creating a database and its tables takes longer than
 /// most cases.

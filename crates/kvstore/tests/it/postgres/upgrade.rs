@@ -69,10 +69,16 @@ fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test reads its own environment")]
-fn serve_earlier(url: &str) -> Command {
+pub(super) fn earlier_binary() -> Command {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY").expect("run `make test-upgrade`");
     let mut command = Command::new(earlier);
-    command.env_clear().args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
+    command.env_clear();
+    command
+}
+
+pub(super) fn serve_earlier(url: &str) -> Command {
+    let mut command = earlier_binary();
+    command.args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.args(["--database-url", url]).args(LISTEN);
     command
 }

@@ -135,11 +135,12 @@ pub(super) fn has_other_routing(error: &Error) -> bool {
 
 /// Returns whether a worker does not store a shard, or no longer accepts requests for it.
 pub(super) fn is_misrouted(error: &Error) -> bool {
-    /// The SQLSTATE that `kv_enter` raises.
-    const SHARD_MOVED: &str = "KV001";
-
     let Some(error) = error.as_db_error() else { return false };
-    error.code().code() == SHARD_MOVED
+    // Besides the guard's own error, this covers those of Citus for metadata that has been replaced.
+    let is_from_guard = error.where_().is_some_and(|context| context.contains("kv_enter"))
+        && !is_operator_intervention(error.code());
+
+    is_from_guard
         || *error.code() == SqlState::UNDEFINED_TABLE
         || (*error.code() == SqlState::UNDEFINED_FUNCTION && error.message().contains("kv_enter"))
 }

@@ -7,8 +7,9 @@ use deadpool::managed::{PoolError, TimeoutType};
 use kvstore_storage::{OpenError, RejectionReason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
-use super::classify::{
-    describe_error, describe_tls_failure, is_conflict, is_operator_intervention,
+use super::{
+    classify::{describe_error, describe_tls_failure, is_conflict, is_operator_intervention},
+    query::misrouted,
 };
 use crate::database::statements::row_security::HIDDEN_ROWS_ADVICE;
 
@@ -119,6 +120,9 @@ pub(crate) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
         PoolError::Timeout(TimeoutType::Wait) => RejectionReason::DatabaseBusy.into(),
         PoolError::Timeout(_) => {
             RejectionReason::DatabaseUnavailable.caused_by("the database is not responding")
+        }
+        PoolError::Backend(ConnectError::Schema(error @ SchemaError::CannotRoute(_))) => {
+            misrouted(&error.to_string())
         }
         PoolError::Backend(error) => RejectionReason::DatabaseUnavailable.caused_by(error),
         PoolError::Closed => RejectionReason::ShuttingDown.into(),

@@ -137,11 +137,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
     } else if is_misrouted(error) {
-        StoreError::Rejected(Rejection {
-            cause: Some(describe_error(error).into()),
-            is_misrouted: true,
-            ..RejectionReason::DatabaseUnavailable.into()
-        })
+        misrouted(&describe_error(error))
     } else if is_worker_lost {
         // The other Citus workers can still serve their keys.
         StoreError::Rejected(Rejection {
@@ -158,6 +154,15 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
     } else {
         StoreError::Read(describe_error(error))
     }
+}
+
+/// Returns the error for a request that had no effect on a worker, and that the coordinator may serve.
+pub(crate) fn misrouted(cause: &str) -> StoreError {
+    StoreError::Rejected(Rejection {
+        cause: Some(cause.into()),
+        is_misrouted: true,
+        ..RejectionReason::DatabaseUnavailable.into()
+    })
 }
 
 pub(crate) fn response_timeout_error() -> StoreError {

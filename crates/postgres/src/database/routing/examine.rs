@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 
 use super::{
     hash::check_hash,
-    map::{WorkerAddress, load_map},
+    map::{ShardMap, WorkerAddress, load_map},
     shards::Worker,
 };
 use crate::database::{
@@ -55,7 +55,11 @@ async fn find_workers(
     }
 
     check_hash(client, "worker_hash").await?;
-    let placements = load_map(client).await?;
+    let ShardMap { placements, doubt } = load_map(client).await?;
+    if let Some(doubt) = doubt {
+        return Err(SchemaError::CannotRoute(doubt.to_string()));
+    }
+
     let mut addresses: Vec<_> = placements.into_iter().map(|placement| placement.worker).collect();
     addresses.sort();
     addresses.dedup();

@@ -1,29 +1,19 @@
 //! Defines `Router`, which passes each request for named keys to its shard or to the coordinator.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use kvstore_storage::{
     EngineError, OpenError, RejectionReason, ReservedRead, ResponseReservation, StoreError,
-    StoreKeyLock, StoreState, job_health, limits::STORE_LOCK_KEYS_MAX,
+    StoreKeyLock, limits::STORE_LOCK_KEYS_MAX,
 };
-use kvstore_types::{Entry, Key, Outcome, Projection, Revision, WriteBatch};
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use kvstore_types::{Entry, Key, Outcome, Projection, WriteBatch};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
-    hash::check_hash,
-    map::load_map,
-    revision_blocks::RevisionBlocks,
-    shards::{Shard, Shards},
+    map_keeper::{LoadResult, MapKeeper},
+    routed_writes::RoutedWrites,
+    shards::{Routes, Shard},
 };
 use crate::database::{
     background::{BackgroundTask, PeriodicJob},
@@ -31,29 +21,21 @@ use crate::database::{
         connect::{SchemaError, open_error},
         query::is_contention,
     },
-    expiry::gauges::SweepGauges,
-    limits::{DATABASE_RESPONSE_MS_MAX, SHARD_MAP_PAUSE_MS, SHARD_MAP_RELOAD_MS},
+    limits::{LEASE_RENEW_MS, SHARD_MAP_RELOAD_MS},
     reads::several_keys::ReadSource,
-    rows::CLOCK_MICROS,
     table::{Table, TableContext},
-    writes::records::WriteRouting,
 };
-
-const RELOAD_INTERVAL: Duration = Duration::from_millis(SHARD_MAP_RELOAD_MS);
 
 type Entries = Vec<Option<Entry>>;
 /// A shard, and the indexes of its keys in a request.
 type ShardPart = (Arc<Shard>, Vec<usize>);
 
 pub(crate) struct Router {
-    context: Arc<TableContext>,
     coordinator: Arc<Table>,
-    shards: Arc<ArcSwap<Shards>>,
-    writes: Arc<RoutedWrites>,
-    gauges: Arc<SweepGauges>,
-    is_hash_checked: OnceLock<()>,
-    /// Asks for a new map.
-    misrouted: Notify,
+    routes: Arc<Routes>,
+    loaded: watch::Receiver<LoadResult>,
+    /// This task outlasts the others at shutdown, because the last writes need its lease.
+    map_keeper: BackgroundTask,
 }
 
 /// The requests.
@@ -63,13 +45,8 @@ impl Router {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        let shard = Arc::clone(self.shards.load().find(key)?);
-        match on_shard(&shard, shard.table.key_reader.read(key, projection)).await {
-            Err(error) if self.must_repeat_read(&error) => {
-                self.coordinator.key_reader.read(key, projection).await
-            }
-            result => result,
-        }
+        let shard = Arc::clone(self.routes.shards.load().find(key)?);
+        self.read_from(&shard, |table| table.key_reader.read(key, projection)).await
     }
 
     /// Reads each shard's keys from that shard. Only the first `value_count` keys need large values.
@@ -79,9 +56,13 @@ impl Router {
         value_count: usize,
     ) -> Result<ReservedRead<Entries>, StoreError> {
         let parts = self.split_by_shard(keys)?;
-        let reads = parts.iter().map(|(shard, indexes)| {
-            let own_keys = indexes.iter().filter_map(|index| keys.get(*index)).cloned().collect();
-            self.read_from(shard, own_keys, indexes.partition_point(|index| *index < value_count))
+        let reads = parts.iter().map(|(shard, indexes)| async move {
+            let keys = Vec::from_iter(indexes.iter().filter_map(|index| keys.get(*index)).cloned());
+            let value_count = indexes.partition_point(|index| *index < value_count);
+            self.read_from(shard, |table| {
+                table.multi_key_reader.read(&keys, value_count, ReadSource::Pool)
+            })
+            .await
         });
 
         let mut entries = vec![None; keys.len()];
@@ -94,7 +75,7 @@ impl Router {
         }
 
         // One reservation replaces those of the shards, and applies the size limit to the whole read.
-        let mut reservation = ResponseReservation::new(&self.context.config.budget);
+        let mut reservation = ResponseReservation::new(&self.routes.context.config.budget);
         for entry in entries.iter().flatten() {
             let value_len = entry.value.as_ref().map_or(0, |value| value.len() as u64);
             reservation.reserve(&entry.key, value_len).map_err(EngineError::from)?;
@@ -107,9 +88,12 @@ impl Router {
             return Err(RejectionReason::ShuttingDown.into());
         }
 
-        if let Some(shard) = self.only_shard_of(&batch)? {
-            match on_shard(&shard, shard.table.queue.submit(Arc::clone(&batch), None)).await {
-                Err(error) if self.notice_misrouting(&error) => {}
+        if let Some(shard) = self.only_shard_of(&batch)?
+            && shard.has_lease()
+            && (batch.idempotency().is_none() || shard.has_all_records())
+        {
+            match shard.table.queue.submit(Arc::clone(&batch), None).await.map_err(as_partial) {
+                Err(error) if is_misrouted(&error) => {}
                 result => return result,
             }
         }
@@ -132,27 +116,59 @@ impl Router {
 
     /// Without a map, all keys count as one shard.
     pub(crate) fn shard_of(&self, key: &Key) -> u64 {
-        self.shards.load().find(key).map_or(0, |shard| shard.id())
+        self.routes.shards.load().find(key).map_or(0, |shard| shard.id())
     }
 
-    async fn read_from(
-        &self,
-        shard: &Shard,
-        keys: Vec<Key>,
-        value_count: usize,
-    ) -> Result<ReservedRead<Entries>, StoreError> {
-        let read = shard.table.multi_key_reader.read(&keys, value_count, ReadSource::Pool);
-        match on_shard(shard, read).await {
-            Err(error) if self.must_repeat_read(&error) => {
-                self.coordinator.multi_key_reader.read(&keys, value_count, ReadSource::Pool).await
+    async fn read_from<'a, T, Read: Future<Output = Result<T, StoreError>>>(
+        &'a self,
+        shard: &'a Shard,
+        read: impl Fn(&'a Table) -> Read,
+    ) -> Result<T, StoreError> {
+        shard.worker.check_not_hung().map_err(as_partial)?;
+        if !shard.has_lease()
+            && let Some(result) =
+                Box::pin(self.unless_coordinator_is_lost(read(&self.coordinator))).await
+        {
+            return result;
+        }
+
+        match read(&shard.table).await.map_err(as_partial) {
+            // A move that blocks writes also blocks the guard, although the coordinator can still read.
+            Err(error) if is_misrouted(&error) || is_contention(&error) => {
+                read(&self.coordinator).await
             }
             result => result,
         }
     }
 
+    /// Abandons a read if `MapKeeper` finds the coordinator lost. A slow response is no such proof,
+    /// because the node's map may be stale while the coordinator is merely busy.
+    async fn unless_coordinator_is_lost<T>(
+        &self,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Option<Result<T, StoreError>> {
+        let read_or_wait = async {
+            let result = read.await;
+            if matches!(&result, Err(StoreError::Rejected(rejection))
+                if rejection.reason == RejectionReason::DatabaseUnavailable && !rejection.is_partial)
+            {
+                // The read may have noticed the outage first.
+                sleep(Duration::from_millis(2 * LEASE_RENEW_MS)).await;
+            }
+            result
+        };
+
+        let mut is_lost = self.routes.is_coordinator_lost.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_lost.wait_for(|is_lost| *is_lost) => None,
+            result = read_or_wait => Some(result),
+        }
+    }
+
     /// Returns the shards of the keys in a fixed order, each with the indexes of its keys.
     fn split_by_shard(&self, keys: &[Key]) -> Result<Vec<ShardPart>, StoreError> {
-        let shards = self.shards.load();
+        let shards = self.routes.shards.load();
         let mut parts = BTreeMap::new();
         for (index, key) in keys.iter().enumerate() {
             let shard = shards.find(key)?;
@@ -166,7 +182,7 @@ impl Router {
     /// Returns `None` for a batch that spans shards. Fails if such a batch needs a hung worker, because
     /// it would hold up the coordinator's other batches.
     fn only_shard_of(&self, batch: &WriteBatch) -> Result<Option<Arc<Shard>>, StoreError> {
-        let shards = self.shards.load();
+        let shards = self.routes.shards.load();
         let mut first = None;
         let mut spans_shards = false;
         for item in batch.items() {
@@ -176,40 +192,21 @@ impl Router {
         }
         Ok(if spans_shards { None } else { first.cloned() })
     }
-
-    /// A move that blocks writes also blocks the guard, although the coordinator can still read.
-    fn must_repeat_read(&self, error: &StoreError) -> bool {
-        self.notice_misrouting(error) || is_contention(error)
-    }
-
-    /// Returns whether a request had no effect because its shard has moved.
-    fn notice_misrouting(&self, error: &StoreError) -> bool {
-        let is_misrouted =
-            matches!(error, StoreError::Rejected(rejection) if rejection.is_misrouted);
-        if is_misrouted {
-            self.misrouted.notify_one();
-        }
-        is_misrouted
-    }
 }
 
-/// Starting, reloading the map, and stopping.
+/// Starting and stopping.
 impl Router {
     pub(crate) fn start(context: &Arc<TableContext>) -> Arc<Self> {
-        let shards = Arc::default();
-        let writes = Arc::new(RoutedWrites {
-            shards: Arc::downgrade(&shards),
-            blocks: RevisionBlocks::new(context),
-        });
+        let routes = Arc::new(Routes::new(context));
+        let writes = Arc::new(RoutedWrites::for_coordinator(&routes));
+        let (sender, loaded) = watch::channel(None);
+        let keeper = MapKeeper { routes: Arc::clone(&routes), loaded: sender };
 
         Arc::new(Self {
-            context: Arc::clone(context),
-            coordinator: Arc::new(Table::start(&context.main_pool, context, Some(writes.clone()))),
-            shards,
-            writes,
-            gauges: Arc::default(),
-            is_hash_checked: OnceLock::new(),
-            misrouted: Notify::new(),
+            coordinator: Arc::new(Table::start(&context.main_pool, context, Some(writes))),
+            routes,
+            loaded,
+            map_keeper: BackgroundTask::spawn(keeper.run()),
         })
     }
 
@@ -219,91 +216,38 @@ impl Router {
     }
 
     /// Fails only if the node could never route, because the coordinator may come back.
-    pub(crate) async fn load_first_map(&self) -> Result<(), OpenError> {
-        match self.reload_map().await {
-            Err(error @ SchemaError::CannotRoute(_)) => Err(open_error(error)),
+    pub(crate) async fn wait_for_first_map(&self) -> Result<(), OpenError> {
+        match self.loaded.clone().wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(Err(error @ SchemaError::CannotRoute(_)))) => Err(open_error(error)),
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn start_tasks(self: &Arc<Self>) -> Vec<BackgroundTask> {
-        let check = RouteCheck(Arc::clone(&self.shards));
-        vec![
-            BackgroundTask::spawn(Arc::clone(self).keep_map_current()),
-            BackgroundTask::repeat(&self.context.main_pool, RELOAD_INTERVAL, check),
-        ]
+    pub(crate) fn start_route_check(&self) -> BackgroundTask {
+        let every = Duration::from_millis(SHARD_MAP_RELOAD_MS);
+        let check = RouteCheck(Arc::clone(&self.routes));
+        BackgroundTask::repeat(&self.routes.context.main_pool, every, check)
     }
 
     pub(crate) async fn discard_revisions(&self) {
-        self.writes.blocks.discard().await;
+        self.routes.blocks.discard().await;
     }
 
     pub(crate) fn reject_waiting_writes(&self) {
-        for shard in self.shards.load().iter() {
+        for shard in self.routes.shards.load().iter() {
             shard.table.queue.reject_waiting();
         }
     }
 
     pub(crate) async fn stop(&self) {
-        let shards = self.shards.load_full();
+        let shards = self.routes.shards.load_full();
         tokio::join!(self.coordinator.queue.stop(), join_all(shards.iter().map(|it| it.stop())));
-    }
-
-    /// The old map stays in use while there is no new one, because the guard makes it safe.
-    async fn keep_map_current(self: Arc<Self>) {
-        let TableContext { main_pool, clock, .. } = &*self.context;
-        loop {
-            sleep(Duration::from_millis(SHARD_MAP_PAUSE_MS)).await;
-            let _ = timeout(RELOAD_INTERVAL, self.misrouted.notified()).await;
-
-            // No sweeper does this for the coordinator.
-            main_pool.trim();
-            if let Ok(row) = clock.query(main_pool).await {
-                let _ = clock.read(&row, CLOCK_MICROS);
-            }
-
-            let result = self.reload_map().await;
-            if result.is_ok() || main_pool.availability().state() == StoreState::Ready {
-                job_health::record("find the shards of the table", &result);
-            }
-        }
-    }
-
-    async fn reload_map(&self) -> Result<(), SchemaError> {
-        let pooled = self.context.main_pool.get().await;
-        let mut pooled = pooled.map_err(|error| SchemaError::Transient(error.to_string()))?;
-        let load = async {
-            if self.is_hash_checked.get().is_none() {
-                check_hash(&pooled.client, "worker_hash").await?;
-                self.is_hash_checked.get_or_init(|| ());
-            }
-            load_map(&pooled.client).await
-        };
-        let Ok(placements) = timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), load).await
-        else {
-            pooled.record_timeout();
-            return Err(SchemaError::Transient("the database did not respond in time".into()));
-        };
-        let placements = placements?;
-
-        let old = self.shards.load_full();
-        if !old.has_placements(&placements) {
-            tracing::info!(shards = placements.len(), "loaded a new map of the shards");
-            let routing: Arc<dyn WriteRouting> = self.writes.clone();
-            let new = old.updated(placements, &self.context, &routing, &self.gauges);
-            self.shards.store(Arc::new(new.map_err(SchemaError::CannotRoute)?));
-        }
-        Ok(())
+        self.map_keeper.stop();
     }
 }
 
-/// Runs a request on a shard, unless its worker hangs.
-async fn on_shard<T>(
-    shard: &Shard,
-    request: impl Future<Output = Result<T, StoreError>>,
-) -> Result<T, StoreError> {
-    shard.worker.check_not_hung().map_err(as_partial)?;
-    request.await.map_err(as_partial)
+const fn is_misrouted(error: &StoreError) -> bool {
+    matches!(error, StoreError::Rejected(rejection) if rejection.is_misrouted)
 }
 
 /// Declares that requests for other shards may succeed.
@@ -312,28 +256,6 @@ fn as_partial(mut error: StoreError) -> StoreError {
         rejection.is_partial = true;
     }
     error
-}
-
-struct RoutedWrites {
-    /// The shards refer to this value through their queues.
-    shards: Weak<ArcSwap<Shards>>,
-    blocks: RevisionBlocks,
-}
-
-#[async_trait]
-impl WriteRouting for RoutedWrites {
-    fn legacy_route(&self, key: &Key) -> Result<String, StoreError> {
-        let shards = self.shards.upgrade().ok_or(RejectionReason::ShuttingDown)?;
-        Ok(shards.load().find(key)?.legacy_route.clone())
-    }
-
-    async fn take_revisions(
-        &self,
-        count: usize,
-        floor: Revision,
-    ) -> Result<Vec<Revision>, StoreError> {
-        self.blocks.take(count, floor).await
-    }
 }
 
 struct KeyLockSet(Vec<Box<dyn StoreKeyLock>>);
@@ -345,13 +267,13 @@ impl StoreKeyLock for KeyLockSet {
 }
 
 /// Makes health `degraded` while this node cannot reach a worker, and notices a worker that hangs.
-struct RouteCheck(Arc<ArcSwap<Shards>>);
+struct RouteCheck(Arc<Routes>);
 
 impl PeriodicJob for RouteCheck {
     const NAME: &str = "reach all Citus workers";
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
-        let workers = self.0.load().workers();
+        let workers = self.0.shards.load().workers();
         let results = join_all(workers.iter().map(|worker| worker.check())).await;
 
         let problems: Vec<_> = results.into_iter().filter_map(Result::err).collect();

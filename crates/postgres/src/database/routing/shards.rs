@@ -1,4 +1,4 @@
-//! The shards and workers of one map, with their pools, queues and sweepers.
+//! The shards and workers of a node's map, with their pools, queues and sweepers.
 
 use std::{
     sync::{
@@ -8,13 +8,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use arc_swap::{ArcSwap, ArcSwapOption};
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::Key;
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 use super::{
     hash::hash_text,
-    map::{Placement, WorkerAddress},
+    lease::Lease,
+    map::{Placement, ShardMap, WorkerAddress},
+    revision_blocks::RevisionBlocks,
+    routed_writes::RoutedWrites,
 };
 use crate::database::{
     background::BackgroundTask,
@@ -24,8 +28,18 @@ use crate::database::{
     pool::{ConnectionPool, retried},
     store_clock::PostgresStoreClock,
     table::{Table, TableContext},
-    writes::records::WriteRouting,
 };
+
+/// What `MapKeeper` knows about the shards, and `Router` uses.
+pub(super) struct Routes {
+    pub(super) context: Arc<TableContext>,
+    pub(super) shards: ArcSwap<Shards>,
+    pub(super) blocks: RevisionBlocks,
+    gauges: Arc<SweepGauges>,
+    /// Whether the coordinator has been unreachable since the node last had a lease. No change of the
+    /// shards was in progress then, so the guard alone protects a read.
+    pub(super) is_coordinator_lost: watch::Sender<bool>,
+}
 
 /// The shards in the order of their hashes. This is empty until the first map has been loaded.
 #[derive(Default)]
@@ -33,7 +47,9 @@ pub(super) struct Shards(Vec<Arc<Shard>>);
 
 pub(super) struct Shard {
     pub(super) placement: Placement,
-    pub(super) legacy_route: String,
+    pub(super) legacy_route: Option<String>,
+    /// Only a shard of the current map ever gets a lease.
+    lease: Arc<ArcSwapOption<Lease>>,
     pub(super) worker: Arc<Worker>,
     pub(super) table: Table,
     sweeper: Option<BackgroundTask>,
@@ -45,6 +61,37 @@ pub(super) struct Worker {
     /// One connection for `check`, which must not wait behind requests.
     check_pool: ConnectionPool,
     is_hung: AtomicBool,
+}
+
+impl Routes {
+    pub(super) fn new(context: &Arc<TableContext>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            shards: ArcSwap::default(),
+            blocks: RevisionBlocks::new(context),
+            gauges: Arc::default(),
+            is_coordinator_lost: watch::Sender::new(false),
+        }
+    }
+
+    /// The shards must have no lease.
+    pub(super) fn set_map(self: &Arc<Self>, map: &ShardMap) -> Result<(), String> {
+        let old = self.shards.load_full();
+        if !old.iter().map(|shard| &shard.placement).eq(&map.placements) {
+            self.shards.store(Arc::new(old.updated(&map.placements, self)?));
+            tracing::info!(shards = map.placements.len(), "loaded a new map of the shards");
+        }
+        Ok(())
+    }
+
+    /// Returns whether the shards had a lease.
+    pub(super) fn set_lease(&self, lease: Option<&Arc<Lease>>) -> bool {
+        let mut had_lease = false;
+        for shard in self.shards.load().iter() {
+            had_lease |= shard.lease.swap(lease.cloned()).is_some();
+        }
+        had_lease
+    }
 }
 
 impl Shards {
@@ -67,22 +114,13 @@ impl Shards {
         workers
     }
 
-    pub(super) fn has_placements(&self, placements: &[Placement]) -> bool {
-        self.iter().map(|shard| &shard.placement).eq(placements)
-    }
-
     /// Returns the shards for a new map. They keep the queues and pools that are still right.
-    pub(super) fn updated(
-        &self,
-        placements: Vec<Placement>,
-        context: &TableContext,
-        routing: &Arc<dyn WriteRouting>,
-        gauges: &Arc<SweepGauges>,
-    ) -> Result<Self, String> {
+    fn updated(&self, placements: &[Placement], routes: &Arc<Routes>) -> Result<Self, String> {
+        let context = &routes.context;
         let mut workers = self.workers();
         let mut shards = Vec::with_capacity(placements.len());
         for placement in placements {
-            if let Some(unchanged) = self.iter().find(|shard| shard.placement == placement) {
+            if let Some(unchanged) = self.iter().find(|shard| shard.placement == *placement) {
                 shards.push(Arc::clone(unchanged));
                 continue;
             }
@@ -95,34 +133,41 @@ impl Shards {
                     Arc::clone(workers.push_mut(Arc::new(worker)))
                 }
             };
-            shards.push(Arc::new(Shard::start(placement, worker, context, routing, gauges)));
+            shards.push(Arc::new(Shard::start(placement.clone(), worker, routes)));
         }
         Ok(Self(shards))
     }
 }
 
 impl Shard {
-    fn start(
-        placement: Placement,
-        worker: Arc<Worker>,
-        context: &TableContext,
-        routing: &Arc<dyn WriteRouting>,
-        gauges: &Arc<SweepGauges>,
-    ) -> Self {
-        let TableContext { config, main_pool, clock, .. } = context;
+    fn start(placement: Placement, worker: Arc<Worker>, routes: &Arc<Routes>) -> Self {
+        let Routes { context, gauges, .. } = &**routes;
+        let TableContext { config, main_pool, clock, .. } = &**context;
         let pool = Arc::new(worker.pool.for_shard(placement.tables.clone()));
         let sweeper = config.reclaim_every.map(|every| {
             let sweeper = Sweeper::new(&pool, main_pool, clock, gauges, config.idempotency_bytes);
             BackgroundTask::repeat(&pool, every, sweeper)
         });
 
+        let lease = Arc::default();
+        let writes = RoutedWrites::for_shard(routes, &lease);
         Self {
             legacy_route: placement.legacy_route(),
-            table: Table::start(&pool, context, Some(Arc::clone(routing))),
+            table: Table::start(&pool, context, Some(Arc::new(writes))),
+            lease,
             placement,
             worker,
             sweeper,
         }
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.load().as_ref().is_some_and(|lease| lease.is_valid())
+    }
+
+    /// Returns whether the worker alone can tell that a write is a retry.
+    pub(super) fn has_all_records(&self) -> bool {
+        self.legacy_route.as_ref().is_none_or(|route| self.placement.contains(route))
     }
 
     pub(super) fn id(&self) -> u64 {

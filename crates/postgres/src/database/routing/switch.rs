@@ -1,11 +1,12 @@
 //! Switches a distributed store between the two kinds of routing, in one transaction.
 //!
-//! The entries stay as they are. Routing to workers needs the guard, and idempotency records with
+//! The entries stay as they are. Routing to workers needs two functions, and idempotency records with
 //! routes (`writes/records.rs`). A node that keeps running by mistake cannot do harm, because its
 //! statements for those records, or its calls of the guard, fail after the switch.
 //!
 //! A store that already routes to workers may need the same steps again. A restored dump has no
-//! distributed tables, and new shards lack their copies of the old records.
+//! distributed tables, new shards lack their copies of the old records, and version 0.2.0 did not create
+//! the function for the lease.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
     hash::check_hash,
-    map::{LEGACY_ROUTE_MARK, Placement, load_map},
+    map::{Doubt, LEGACY_ROUTE_MARK, Placement, load_map},
 };
 use crate::database::{
     config::{PostgresConfig, Routing},
@@ -24,7 +25,7 @@ use crate::database::{
     limits::{DATABASE_MIGRATION_WAIT_MS_MAX, HEARTBEAT_WATCH_MS},
     schema::{
         distribute::has_citus,
-        routing_marker::{check_citus, store_routing, stored_routing},
+        routing_marker::{MARKER_NAME, check_citus, store_routing, stored_routing},
         table_lock::begin_with_schema_lock,
     },
 };
@@ -51,7 +52,8 @@ const REMOVE_ROUTES: &str = "DELETE FROM kv_requests WHERE (key, route) IN (
         ) AS ranked WHERE rank > 1);
     ALTER TABLE kv_requests DROP COLUMN route;
     ALTER TABLE kv_requests ADD PRIMARY KEY (key);
-    DROP FUNCTION IF EXISTS kv_enter";
+    DROP FUNCTION IF EXISTS kv_enter;
+    DROP FUNCTION IF EXISTS kv_lease";
 
 /// Returns `false` if the store already has the routing of `config`.
 pub(crate) async fn switch_routing(config: PostgresConfig) -> Result<bool, OpenError> {
@@ -90,6 +92,9 @@ async fn switch(client: &Client, routing: Routing) -> Result<bool, SchemaError> 
     }
     if routing == Routing::Workers {
         distribute_records(client).await?;
+        if load_map(client).await?.doubt == Some(Doubt::NoLeaseFunction) {
+            create_function(client, "kv_lease", include_str!("../sql/create_lease.sql")).await?;
+        }
         copy_old_records(client).await?;
     }
 
@@ -126,7 +131,7 @@ async fn distribute_records(client: &Client) -> Result<(), Error> {
         return Ok(());
     }
 
-    create_guard(client).await?;
+    create_function(client, "kv_enter", include_str!("../sql/create_guard.sql")).await?;
     undistribute_records(client).await?;
     client.batch_execute(DISTRIBUTE_RECORDS).await
 }
@@ -151,8 +156,13 @@ async fn copy_old_records(client: &Client) -> Result<(), SchemaError> {
     );
     client.batch_execute(&collect).await?;
 
-    let routes: Vec<_> = load_map(client).await?.iter().map(Placement::legacy_route).collect();
+    let placements = load_map(client).await?.placements;
+    let routes = Vec::from_iter(placements.iter().filter_map(Placement::own_legacy_route));
     client.execute_typed(COPY_OLD_RECORDS, &[(&routes, Type::TEXT_ARRAY)]).await?;
+
+    // Nodes take the shards that are older than the marker's row to have copies.
+    let touch = "UPDATE refinery_schema_history SET name = name WHERE name = $1";
+    client.execute_typed(touch, &[(&MARKER_NAME, Type::TEXT)]).await?;
     Ok(())
 }
 
@@ -160,20 +170,21 @@ fn expired_condition() -> String {
     format!("stamp <= (extract(epoch FROM now()) - {IDEMPOTENCY_KEPT_SECONDS}) * 1000000")
 }
 
-/// Creates the guard in the schema of `kv` and for its owner, whoever runs the switch.
-async fn create_guard(client: &Client) -> Result<(), Error> {
+/// Creates a function in the schema of `kv` and for its owner, whoever runs the switch.
+async fn create_function(client: &Client, name: &str, definition: &str) -> Result<(), Error> {
     let sql = "SELECT set_config('search_path', relnamespace::regnamespace::text, true), \
         relowner::regrole::text FROM pg_class WHERE oid = 'kv'::regclass";
     let row = client.query_typed_one(sql, &[]).await?;
     let owner: &str = row.try_get(1)?;
 
-    client.batch_execute(include_str!("../sql/create_guard.sql")).await?;
-    client.batch_execute(&format!("ALTER FUNCTION kv_enter OWNER TO {owner}")).await?;
+    client.batch_execute(definition).await?;
+    client.batch_execute(&format!("ALTER FUNCTION {name} OWNER TO {owner}")).await?;
 
     // Citus fails to quote the schema's name in this GRANT, which only changed defaults require.
-    let is_public = "SELECT has_function_privilege('public', 'kv_enter(bigint)', 'EXECUTE')";
-    if !client.query_typed_one(is_public, &[]).await?.try_get::<_, bool>(0)? {
-        client.batch_execute("GRANT EXECUTE ON FUNCTION kv_enter TO PUBLIC").await?;
+    let is_public =
+        format!("SELECT has_function_privilege('public', '{name}'::regproc, 'EXECUTE')");
+    if !client.query_typed_one(&is_public, &[]).await?.try_get::<_, bool>(0)? {
+        client.batch_execute(&format!("GRANT EXECUTE ON FUNCTION {name} TO PUBLIC")).await?;
     }
     Ok(())
 }

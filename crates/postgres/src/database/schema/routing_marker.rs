@@ -10,10 +10,10 @@ use crate::database::{
     config::Routing, errors::connect::SchemaError, statements::qualifier::SchemaQualifier,
 };
 
-pub(super) const MARKER_NAME: &str = "worker_routing";
+pub(crate) const MARKER_NAME: &str = "worker_routing";
 const MARKER_VERSION: i32 = 7;
 
-/// The releases of Citus with which `make test-citus` has passed. The guard of the routing relies on
+/// The releases of Citus with which `make test-citus` has passed. The lease and the guard rely on
 /// the locks that a shard move takes, which are not part of Citus's interface.
 const TESTED_CITUS_VERSIONS: [&str; 1] = ["13.2.2"];
 

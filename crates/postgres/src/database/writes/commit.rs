@@ -13,7 +13,8 @@
 //!
 //! Once the statement that commits has been sent, the outcome of the write is unknown unless the
 //! database gives a clear response. A warning also makes the outcome unknown, because the database
-//! sends one if a synchronous standby has not confirmed the commit.
+//! sends one if a synchronous standby has not confirmed the commit. So does the end of the lease for a
+//! write to a Citus worker, because the shard may have been given to another worker without the write.
 
 use std::{
     sync::Arc,
@@ -35,7 +36,7 @@ use super::{
 use crate::database::{
     errors::{
         classify::{describe_error, is_broken, is_conflict, is_connection_lost},
-        query::{AttemptFailure, QueryError, conflict},
+        query::{AttemptFailure, QueryError, conflict, misrouted},
     },
     pool::{
         ConnectionPool,
@@ -43,12 +44,15 @@ use crate::database::{
         pooled_connection::{PooledConnection, roll_back},
         pooling_mode::TransactionKind,
     },
+    routing::lease::Lease,
     rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint},
     store_clock::PostgresStoreClock,
 };
 
 const BEGIN_FAILED: &str = "the database failed to begin the transaction but executed its \
     statements; if you use a pooler in transaction mode, set --database-pooling transaction";
+
+const LEASE_ENDED: &str = "the lease for the shard has ended during the write";
 
 /// How long after a conflict further conflicts are considered likely.
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
@@ -73,9 +77,29 @@ impl Committer {
     /// `latest_arrival` write nothing.
     pub(super) async fn commit(
         &self,
+        pooled: PooledConnection,
+        plan: &CommitPlan<'_>,
+        snapshot: &GroupSnapshot,
+        lease: Option<&Lease>,
+    ) -> Result<(), AttemptFailure> {
+        let has_lease_ended = || lease.is_some_and(|lease| !lease.is_valid());
+        if has_lease_ended() {
+            return Err(AttemptFailure::Final(misrouted(LEASE_ENDED)));
+        }
+
+        self.write(pooled, plan, snapshot, has_lease_ended).await?;
+        if has_lease_ended() {
+            return Err(outcome_unknown(LEASE_ENDED.into()));
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
         mut pooled: PooledConnection,
         plan: &CommitPlan<'_>,
         snapshot: &GroupSnapshot,
+        has_lease_ended: impl Fn() -> bool,
     ) -> Result<(), AttemptFailure> {
         let rows = plan.rows();
         let records = plan.records();
@@ -122,7 +146,7 @@ impl Committer {
         let expected = (rows.len() + records.len()) as u64;
         let has_conflict = written != expected
             || self.is_plan_stale(plan, snapshot, clock.as_ref()).map_err(AttemptFailure::Final)?;
-        if has_conflict {
+        if has_conflict || has_lease_ended() {
             roll_back(pooled).await;
             return Err(conflict());
         }

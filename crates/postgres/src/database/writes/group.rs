@@ -105,6 +105,7 @@ pub(crate) struct GroupWriter {
     pool: Arc<ConnectionPool>,
     revisions: Arc<RevisionSequence>,
     key_locks: Arc<KeyLocks>,
+    routing: Option<Arc<dyn WriteRouting>>,
     snapshot_reader: SnapshotReader,
     committer: Committer,
 }
@@ -122,6 +123,7 @@ impl GroupWriter {
             pool: Arc::clone(pool),
             revisions: Arc::clone(revisions),
             key_locks: Arc::clone(key_locks),
+            routing: routing.clone(),
             snapshot_reader: SnapshotReader::new(pool, clock, revisions, routing, config),
             committer: Committer::new(pool, clock),
         }
@@ -215,6 +217,8 @@ impl GroupWriter {
         group: &mut Vec<GroupedBatch>,
         lock_mode: LockMode,
     ) -> Result<Vec<BatchDecision>, AttemptFailure> {
+        let lease = self.routing.as_ref().map_or(Ok(None), |routing| routing.lease());
+        let lease = lease.map_err(AttemptFailure::Final)?;
         let (mut pooled, snapshot) =
             self.snapshot_reader.read(&batches_of(group), lock_mode).await?;
         if snapshot.has_key_locks {
@@ -242,7 +246,7 @@ impl GroupWriter {
             for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
                 guard.begin();
             }
-            self.committer.commit(pooled, &plan, &snapshot).await?;
+            self.committer.commit(pooled, &plan, &snapshot, lease.as_deref()).await?;
         } else if pooled.in_transaction() {
             roll_back(pooled).await;
         }

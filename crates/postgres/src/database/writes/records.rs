@@ -2,10 +2,10 @@
 //!
 //! If a store routes requests to the workers of Citus, each record has a *route*, which is the
 //! smallest key of its batch. The record is stored in that key's shard, so it commits together with
-//! the entry. A record from before the store's switch names no key. Every shard has a copy of it,
-//! under a *legacy route* that belongs to that shard.
+//! the entry. A record from before the store's switch names no key. The switch gives every shard a
+//! copy of it, under a *legacy route* that belongs to that shard.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
@@ -14,13 +14,16 @@ use kvstore_types::{IdempotencyRecord, Key, Revision, WriteBatch};
 use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::parameters::RecordArrays;
-use crate::database::{pool::connection::DatabaseConnection, rows};
+use crate::database::{pool::connection::DatabaseConnection, routing::lease::Lease, rows};
 
 /// What the writes of a store need if it routes requests to workers.
 #[async_trait]
 pub(crate) trait WriteRouting: Send + Sync {
-    /// Returns the legacy route of a key's shard.
+    /// Returns the legacy route of a key's shard, or the key if the old records have expired.
     fn legacy_route(&self, key: &Key) -> Result<String, StoreError>;
+
+    /// Returns the lease under which a group may write to a shard, or `None` on the coordinator.
+    fn lease(&self) -> Result<Option<Arc<Lease>>, StoreError>;
 
     /// Returns unused revisions above `floor` in ascending order, for a write to a shard.
     async fn take_revisions(

@@ -1,10 +1,13 @@
 //! A load that notices every lost write and stale read. Each client increments its own key on one
 //! node, and then reads it on another, either by name or in a listing.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use crate::support::{
-    collections::with_workers,
+    collections::{succeed, with_workers},
     resp_client::RespClient,
     running::{ServerProcess, eventually},
 };
@@ -16,6 +19,8 @@ pub(super) struct Tally {
     /// Values that are higher than the writes can explain.
     pub(super) repeated_writes: AtomicUsize,
     pub(super) errors: AtomicUsize,
+    /// The errors that report a fault instead of a request that may be repeated.
+    pub(super) faults: Mutex<Vec<String>>,
     /// For each key, the number of writes that were acknowledged and then read.
     rounds: Vec<AtomicUsize>,
 }
@@ -33,13 +38,14 @@ impl Tally {
         [&self.lost_writes, &self.stale_reads, &self.repeated_writes]
             .map(|count| count.load(Relaxed))
             .iter()
-            .sum()
+            .sum::<usize>()
+            + self.faults.lock().expect("no panic").len()
     }
 }
 
 /// Runs `faults` under the load, which has made progress before and after it.
 pub(super) fn under_load(
-    nodes: &[ServerProcess; 2],
+    nodes: [&ServerProcess; 2],
     keys: &[String],
     faults: impl FnOnce(&Tally),
 ) -> Tally {
@@ -48,12 +54,17 @@ pub(super) fn under_load(
     let clients = keys.iter().enumerate().map(|(index, key)| {
         let mut counter = Counter {
             key,
-            wires: nodes.each_ref().map(RespClient::connect),
-            lister: (index % 2 == 0).then_some(&nodes[0]),
+            wires: nodes.map(RespClient::connect),
+            lister: (index % 2 == 0).then_some(nodes[0]),
             lowest: 0,
             highest: 0,
             tally: &tally,
         };
+        // The write of a key with a TTL is a transaction, whose `COMMIT` a test can delay.
+        if index % 4 < 2 {
+            succeed(&mut counter.wires[0], &format!("INCRBY {key} 0; EXPIRE {key} 9000"));
+        }
+
         let rounds = &tally.rounds[index];
         move || {
             counter.wires.swap(0, 1);
@@ -114,6 +125,9 @@ impl Counter<'_> {
     fn parse(&self, reply: &str) -> Option<u64> {
         if reply.starts_with('-') {
             self.tally.errors.fetch_add(1, Relaxed);
+            if !reply.starts_with("-TRYAGAIN") && !reply.starts_with("-UNKNOWN") {
+                self.tally.faults.lock().expect("no panic").push(reply.to_owned());
+            }
             std::thread::sleep(std::time::Duration::from_millis(20));
             return None;
         }

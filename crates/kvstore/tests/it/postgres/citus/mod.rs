@@ -3,7 +3,10 @@
 #![expect(clippy::indexing_slicing, reason = "a wrong index should fail the test")]
 
 mod counters;
+mod doubts;
+mod maintenance;
 mod moves;
+mod rolling;
 mod routing;
 mod switching;
 mod workers;
@@ -68,8 +71,20 @@ impl Deployment {
         self.citus.keys_on(&self.citus.workers[worker], count).expect("keys")
     }
 
+    fn keys(&self) -> Vec<String> {
+        [self.keys_on(0, 4), self.keys_on(1, 4)].concat()
+    }
+
     fn port_of(&self, worker: usize) -> u16 {
         self.citus.port_of(&self.citus.workers[worker])
+    }
+
+    /// Returns the number of nodes that hold a lease, and therefore use the workers directly.
+    fn lease_count(&self) -> usize {
+        let sql = "SELECT count(DISTINCT pid) FROM pg_locks JOIN pg_stat_activity USING (pid) \
+            WHERE locktype = 'advisory' AND granted AND query LIKE '%pg_blocking_pids%' \
+            AND application_name = 'kvstore'";
+        self.sql(sql).parse().expect("a number")
     }
 }
 

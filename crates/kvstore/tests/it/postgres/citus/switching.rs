@@ -170,6 +170,21 @@ fn migrate_adapts_the_records_to_new_shards() {
 
 #[test]
 #[ignore = "needs Citus"]
+fn retries_from_before_the_switch_are_recognized_after_a_split() {
+    let (deployment, keys) = store_with_records();
+    for key in &keys[..4] {
+        deployment.sql(&format!(
+            "SELECT isolate_tenant_to_new_shard('kv', '{key}'::text, 'CASCADE', 'block_writes')"
+        ));
+    }
+    assert_retries_are_recognized(&deployment, &keys);
+
+    deployment.command(&["migrate"], 0);
+    assert_retries_are_recognized(&deployment, &keys);
+}
+
+#[test]
+#[ignore = "needs Citus"]
 fn dump_is_restored_with_either_routing() {
     let (source, keys) = store_with_records();
     let dir = tempfile::tempdir().expect("a directory");
