@@ -8,6 +8,7 @@ use crate::{aws_settings::AwsSettings, location::LocationError};
 
 const METADATA_ENDPOINT: &str = "http://169.254.169.254";
 const CONTAINER_ENDPOINT: &str = "http://169.254.170.2";
+pub(super) const TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
 pub(super) const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 pub(super) const SET_KEYS_HINT: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";
@@ -111,13 +112,13 @@ fn container_role(aws: &AwsSettings) -> Result<Option<Selection>, LocationError>
     }
 
     let Some(url) = aws.url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? else { return Ok(None) };
-    if aws.get(TOKEN_FILE).is_none() {
+    if aws.first(&[TOKEN_FILE, TOKEN]).is_none() {
         let hint = "AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
-            AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too";
+            AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE or AWS_CONTAINER_AUTHORIZATION_TOKEN too";
         return Ok(Some(Selection::Incomplete { hint }));
     }
 
-    // The library requires a token file, so give it `/dev/null`. `RoleService` reads the real file.
+    // The library requires a token file, so give it `/dev/null`. `RoleService` adds the token.
     let settings = vec![
         (Key::ContainerAuthorizationTokenFile, "/dev/null".into()),
         (Key::ContainerCredentialsFullUri, url.to_string()),

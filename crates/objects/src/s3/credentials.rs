@@ -14,10 +14,10 @@ use object_store::{
 
 use super::{
     credential_source::{
-        CredentialSource, SET_KEYS_HINT, SelectedSource, Selection, TOKEN_FILE, select_source,
+        CredentialSource, SET_KEYS_HINT, SelectedSource, Selection, select_source,
     },
     endpoint::S3Endpoint,
-    role_service::{CredentialServiceOverloaded, RoleService},
+    role_service::{ContainerToken, CredentialServiceOverloaded, RoleService},
     transport::{S3Transport, SharedClientConnector},
 };
 use crate::{
@@ -137,10 +137,10 @@ impl SelectedSource {
         endpoint: &S3Endpoint,
         retries: RetryConfig,
     ) -> Result<AwsCredentialProvider, LocationError> {
-        let uses_token_file =
+        let uses_token =
             self.settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
-        let token_file = if uses_token_file { aws.get(TOKEN_FILE).map(Into::into) } else { None };
-        let service = RoleService { transport: S3Transport::new(&self.url, aws)?, token_file };
+        let token = if uses_token { ContainerToken::from_settings(aws)? } else { None };
+        let service = RoleService { transport: S3Transport::new(&self.url, aws)?, token };
 
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(endpoint.bucket())

@@ -10,15 +10,39 @@ use async_trait::async_trait;
 use http::{HeaderValue, StatusCode, header::AUTHORIZATION};
 use object_store::client::{HttpError, HttpRequest, HttpResponse, HttpService};
 
-use super::transport::{S3Transport, non_retryable, retryable};
-use crate::failure::StorageFailure;
+use super::{
+    credential_source::{TOKEN, TOKEN_FILE},
+    transport::{S3Transport, non_retryable, retryable},
+};
+use crate::{aws_settings::AwsSettings, failure::StorageFailure, location::LocationError};
 
 #[derive(Debug)]
 pub(super) struct RoleService {
     pub(super) transport: S3Transport,
-    /// A container's token file. It is read for every request, because the platform rotates the
-    /// token.
-    pub(super) token_file: Option<PathBuf>,
+    pub(super) token: Option<ContainerToken>,
+}
+
+/// The token with which a container asks for its credentials.
+#[derive(Debug)]
+pub(super) enum ContainerToken {
+    /// The file is read for every request, because the platform rotates the token.
+    File(PathBuf),
+    Fixed(HeaderValue),
+}
+
+impl ContainerToken {
+    /// As in the AWS tools, the file takes precedence.
+    pub(super) fn from_settings(aws: &AwsSettings) -> Result<Option<Self>, LocationError> {
+        if let Some(path) = aws.get(TOKEN_FILE) {
+            return Ok(Some(Self::File(path.into())));
+        }
+        let Some(token) = aws.get(TOKEN) else { return Ok(None) };
+
+        let mut value = HeaderValue::from_str(token)
+            .map_err(|_| LocationError::new(format!("{TOKEN} must contain a single line")))?;
+        value.set_sensitive(true);
+        Ok(Some(Self::Fixed(value)))
+    }
 }
 
 /// Marks a failure in which the credential service responded that it is temporarily unavailable.
@@ -29,8 +53,11 @@ pub(super) struct CredentialServiceOverloaded(StatusCode);
 #[async_trait]
 impl HttpService for RoleService {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if let Some(path) = &self.token_file {
-            let token = read_token(path).await?;
+        if let Some(token) = &self.token {
+            let token = match token {
+                ContainerToken::File(path) => read_token(path).await?,
+                ContainerToken::Fixed(value) => value.clone(),
+            };
             request.headers_mut().insert(AUTHORIZATION, token);
         }
 

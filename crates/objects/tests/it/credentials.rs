@@ -136,6 +136,29 @@ async fn a_container_token_file_may_end_with_a_newline() {
 }
 
 #[tokio::test]
+async fn a_container_token_may_come_from_a_variable() {
+    let mock = StorageProxy::mock(|request| match &*request.target {
+        "/container" if request.header("authorization") == "identity" => {
+            MockResponse::new(200, ROLE)
+        }
+        _ if request.is_list() => MockResponse::new(200, EMPTY_LISTING),
+        _ => MockResponse::new(403, ""),
+    });
+    let (mock, file) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "identity").unwrap();
+    let url = format!("http://127.0.0.1:{}/container", mock.port());
+
+    for (token, path) in [("identity", ""), ("outdated", file.path().to_str().unwrap())] {
+        let more = [
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", token),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path),
+        ];
+        open_store(LOCATION, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn an_overloaded_metadata_service_is_a_temporary_failure() {
     let mock = StorageProxy::mock(|_| MockResponse::new(503, "")).unwrap();
     let (kind, text) = kind_and_message(
