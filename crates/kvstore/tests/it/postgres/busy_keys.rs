@@ -122,3 +122,20 @@ fn node_that_hangs_with_a_lock_delays_the_others_only_for_a_while() {
         writer(&nodes.fast, "RPUSH list 3")();
     });
 }
+
+/// The statement's commit may wait for the disk, and other writers would meanwhile take its lock for
+/// a key lock.
+#[test]
+fn test_for_key_locks_holds_no_lock_until_the_commit() {
+    let allocate = include_str!("../../../../postgres/src/database/sql/allocate_revisions.sql");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
+    let url = postgres.create_database().expect("a database");
+
+    let sql = format!(
+        "CREATE TABLE kv (); CREATE TABLE kv_meta (name text, value bigint); \
+         CREATE SEQUENCE kv_revision; PREPARE allocate AS {allocate}; EXECUTE allocate(1, true); \
+         SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+    );
+    let rows = postgres.sql(url.rsplit('/').next().expect("a name"), &sql).expect("a result");
+    assert!(rows.ends_with("|f\n0"), "{rows}");
+}
