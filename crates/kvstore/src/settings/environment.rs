@@ -74,6 +74,13 @@ fn is_set_by_kubernetes(name: &str) -> bool {
         && std::env::var(name).is_ok_and(|value| value.contains("://"))
 }
 
+/// Returns a variable that another program has defined, such as `PGSSLMODE`, unless it is empty.
+#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
 /// Returns the socket on which the service manager waits for the readiness notification.
 #[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
 pub(crate) fn notify_socket() -> Option<OsString> {

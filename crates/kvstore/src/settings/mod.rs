@@ -34,7 +34,7 @@ pub(crate) use self::{
     database::MigrateSetting,
     environment::{
         check_environment, find_unknown_variables, https_proxy, journal_stream, notify_socket,
-        without_ignored_variable,
+        variable, without_ignored_variable,
     },
     flags::ServerSettings,
     listen::{RedisListen, local_client_address},

@@ -33,6 +33,8 @@ pub struct ImportOptions {
     pub detects_documents: bool,
     /// The URL of a Redis server to read from instead of a file.
     pub from_redis: Option<String>,
+    /// The password for that server, if it needs one and the URL has none.
+    pub redis_password: Option<String>,
     /// A glob pattern that selects the keys of a Redis server or dump.
     pub pattern: Option<String>,
     /// Additional certificates to trust when connecting to Redis.
@@ -99,10 +101,13 @@ impl ImportOptions {
 
     fn connect_to_redis(&self, url: &str) -> anyhow::Result<RedisSource> {
         let url = url.to_owned();
+        let password = self.redis_password.clone();
         let ca_file = self.ca_file.clone();
 
         // Connect on a separate thread, because the connection uses blocking I/O.
-        let connecting = std::thread::spawn(move || RedisSource::connect(&url, ca_file.as_deref()));
+        let connecting = std::thread::spawn(move || {
+            RedisSource::connect(&url, password.as_deref(), ca_file.as_deref())
+        });
         connecting.join().map_err(|_| anyhow!("the thread that connects to Redis panicked"))?
     }
 

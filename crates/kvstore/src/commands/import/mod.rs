@@ -79,6 +79,8 @@ pub(super) struct ImportCommand {
     /// If the URL ends in a database number, the import copies only that database. Otherwise, it
     /// copies all databases. Every key keeps its database, type and expiry time.
     ///
+    /// Put the password in the variable `REDISCLI_AUTH`, because other local users can see the URL.
+    ///
     /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
     /// belongs to a cluster with several masters, the command warns you and exits with code 2,
     /// because it reads only one server. In that case, run the import once for each master, and add
@@ -192,6 +194,7 @@ impl ImportCommand {
             rows: (&self.rows).into(),
             detects_documents: self.parses_json_strings,
             from_redis: self.from_redis.clone(),
+            redis_password: settings::variable("REDISCLI_AUTH"),
             pattern: self.pattern.clone(),
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,

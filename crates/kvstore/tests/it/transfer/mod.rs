@@ -20,5 +20,6 @@ mod interrupted;
 mod redis_exact_imports;
 mod redis_import_reports;
 mod redis_migration;
+mod redis_password;
 mod shared_requests;
 mod spreadsheet;

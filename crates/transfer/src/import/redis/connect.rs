@@ -6,8 +6,8 @@ use std::{path::Path, sync::Arc, time::Duration};
 use anyhow::{Context, anyhow};
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError,
-    aio::MultiplexedConnection,
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, ErrorKind, IntoConnectionInfo,
+    RedisConnectionInfo, RedisError, aio::MultiplexedConnection, cmd,
 };
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
@@ -24,11 +24,42 @@ pub(super) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the addre
 
 /// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
 /// server certificate is verified against the system CA certificates and `ca_file`.
+///
+/// `password` is used if the URL has none. It may be meant for another server, so it is sent only
+/// if the URL names a user or the server asks for it.
 pub(super) async fn connect(
     url: &str,
+    password: Option<&str>,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
-    let client = Client::open(url).context(INVALID_URL)?;
+    let mut info = url.into_connection_info().context(INVALID_URL)?;
+    let settings = info.redis_settings().clone();
+    let database = settings.db();
+
+    if let Some(password) = password
+        && settings.password().is_none()
+        && (settings.username().is_some() || asks_for_password(&info, ca_file).await?)
+    {
+        info = info.set_redis_settings(settings.set_password(password));
+    }
+
+    Ok((log_in(info, ca_file).await?, database))
+}
+
+async fn asks_for_password(info: &ConnectionInfo, ca_file: Option<&Path>) -> anyhow::Result<bool> {
+    // Selecting a database would already need the password.
+    let anonymous = info.clone().set_redis_settings(RedisConnectionInfo::default());
+    let mut connection = log_in(anonymous, ca_file).await?;
+
+    let reply = cmd("PING").exec_async(&mut connection).await;
+    Ok(reply.is_err_and(|error| error.code() == Some("NOAUTH")))
+}
+
+async fn log_in(
+    info: ConnectionInfo,
+    ca_file: Option<&Path>,
+) -> anyhow::Result<MultiplexedConnection> {
+    let client = Client::open(info).context(INVALID_URL)?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
@@ -43,7 +74,7 @@ pub(super) async fn connect(
                 let hint = if may_need_tls(&error, info.addr()) { TLS_HINT } else { "" };
                 anyhow!("{}{hint}", explain_login_error(&error, info.addr()))
             })?;
-        return Ok((connection, info.redis_settings().db()));
+        return Ok(connection);
     };
 
     let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
@@ -57,7 +88,7 @@ pub(super) async fn connect(
 
     // The task exits when the connection closes.
     tokio::spawn(driver);
-    Ok((connection, info.redis_settings().db()))
+    Ok(connection)
 }
 
 async fn connect_tls(

@@ -21,7 +21,11 @@ pub(super) struct RedisConnection {
 }
 
 impl RedisConnection {
-    pub(super) fn open(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        url: &str,
+        password: Option<&str>,
+        ca_file: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let scheme = url.split_once("://").unwrap_or_default().0;
         ensure!(!scheme.contains("sentinel"), "the URL names a Redis Sentinel; {SENTINEL_HINT}");
         check_credentials(url)?;
@@ -31,7 +35,7 @@ impl RedisConnection {
             .enable_all()
             .build()
             .context("failed to start the async runtime")?;
-        let (connection, database) = runtime.block_on(connect(url, ca_file))?;
+        let (connection, database) = runtime.block_on(connect(url, password, ca_file))?;
 
         let database = if names_database(url) { u64::try_from(database).ok() } else { None };
         Ok(Self { connection, runtime: Some(runtime), database })

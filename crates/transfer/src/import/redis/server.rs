@@ -55,8 +55,12 @@ pub(crate) struct RedisSource {
 impl RedisSource {
     /// Connects to Redis, so that an invalid address is reported before the import starts. This
     /// blocks, so it must not be called from async code.
-    pub(crate) fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
-        let mut connection = RedisConnection::open(url, ca_file)?;
+    pub(crate) fn connect(
+        url: &str,
+        password: Option<&str>,
+        ca_file: Option<&Path>,
+    ) -> anyhow::Result<Self> {
+        let mut connection = RedisConnection::open(url, password, ca_file)?;
 
         let ping_error = connection.run::<Value>(&cmd("PING"))?.err().unwrap_or_default();
         let info = ServerInfo(connection.run(&cmd("INFO"))?.unwrap_or_default());

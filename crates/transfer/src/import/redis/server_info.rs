@@ -43,7 +43,7 @@ impl ServerInfo {
 pub(super) fn check_server_is_usable(ping_error: &str, info: &ServerInfo) -> anyhow::Result<()> {
     ensure!(
         !ping_error.starts_with("NOAUTH"),
-        "Redis requires a password; use the URL redis://:PASSWORD@HOST:PORT"
+        "Redis requires a password; set the variable REDISCLI_AUTH to it"
     );
     ensure!(
         !ping_error.starts_with("LOADING") && !info.has_field("loading:1"),
