@@ -81,9 +81,13 @@ impl LaunchConfig {
         Ok(nodes)
     }
 
-    /// Sets the addresses of the cluster's members, for example to reach them through proxies.
+    /// Sets the addresses of the cluster's members, for example to reach them through proxies, and
+    /// the secret that they share.
     pub fn set_members(&mut self, members: &[String]) {
         self.environment.insert("REPLICA_NODES", members.join(",").into());
+        self.environment
+            .entry("KVSTORE_CLUSTER_SECRET")
+            .or_insert("the-secret-of-a-test-cluster".into());
     }
 
     /// Returns the port on 127.0.0.1.

@@ -97,7 +97,7 @@ pub(crate) struct ServerSettings {
 
     /// Shared secret that cluster nodes use to authenticate each other
     ///
-    /// Nodes on a non-loopback address require a secret of at least 16 bytes.
+    /// Nodes with a token or a non-loopback address require a secret of at least 16 bytes.
     #[arg(long, env = "KVSTORE_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true, help_heading = CLUSTER)]
     pub(crate) cluster_secret: Option<String>,
 

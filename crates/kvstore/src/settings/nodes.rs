@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use kvstore_client::{Client, ClientError, ClientOptions};
 use serde::Deserialize;
 
@@ -86,19 +86,30 @@ impl ServerSettings {
              list all of them",
             if nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", nodes.len()) }
         );
-        ensure!(
-            self.listen.ip().is_loopback() || self.cluster_secret.is_some(),
-            "the listen address is reachable from other machines; set the same \
-             KVSTORE_CLUSTER_SECRET on all cluster nodes"
-        );
+
+        let has_secret = self.cluster_secret.as_ref().is_some_and(|secret| !secret.is_empty());
+        if !has_secret && let Some(reason) = self.reason_for_secret() {
+            bail!("{reason}; set the same KVSTORE_CLUSTER_SECRET on all cluster nodes");
+        }
         Ok(())
     }
 
-    /// Returns a message if the cluster secret is too short and this node listens on a non-loopback
-    /// address.
+    /// Returns why cluster nodes must authenticate each other, unless anyone who can reach this node
+    /// may use its data anyway.
+    const fn reason_for_secret(&self) -> Option<&'static str> {
+        if !self.listen.ip().is_loopback() {
+            Some("the listen address is reachable from other machines")
+        } else if self.token.is_some() || self.token_file.is_some() {
+            Some("a token is set, but a node without it could join the cluster and read all data")
+        } else {
+            None
+        }
+    }
+
+    /// Returns a message if this node needs a cluster secret, and its secret is too short.
     pub(crate) fn weak_secret_message(&self) -> Option<String> {
         let secret = self.cluster_secret.as_ref()?;
-        if secret.len() >= SECRET_BYTES_MIN || self.listen.ip().is_loopback() {
+        if secret.len() >= SECRET_BYTES_MIN || self.reason_for_secret().is_none() {
             return None;
         }
 

@@ -7,6 +7,7 @@ mod growth;
 mod log_growth;
 mod members;
 mod runbook;
+mod secret;
 pub(crate) mod stalls;
 mod status;
 mod tls_examples;
