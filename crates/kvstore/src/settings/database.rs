@@ -7,7 +7,7 @@ use kvstore_storage::OpenError;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
-use super::{StorageBackend, flags::POSTGRES, mistakes::check_secret};
+use super::{StorageBackend, environment::variable, flags::POSTGRES, mistakes::check_secret};
 
 /// Which database the server uses, and how it connects.
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -34,14 +34,13 @@ pub(crate) struct DatabaseSettings {
     #[arg(help_heading = POSTGRES)]
     database_connections: usize,
 
-    /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
+    /// Pooling mode: `session` or `transaction` [default: transaction behind a pooler, otherwise
+    /// session]
     ///
-    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. A
-    /// single-statement read has no database timeout in this mode, so the node cancels the read if
-    /// it is slow.
-    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
-    #[arg(help_heading = POSTGRES)]
-    database_pooling: String,
+    /// The node recognizes a pooler such as PgBouncer, but not its mode. `session` is faster, but
+    /// behind a pooler in transaction mode, it leaks the node's settings to other clients.
+    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", help_heading = POSTGRES)]
+    database_pooling: Option<String>,
 
     /// Where a node sends requests on Citus [default: coordinator]
     ///
@@ -81,7 +80,7 @@ pub(crate) struct DatabaseSettings {
     postgres_db: Option<String>,
 
     /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default:
-    /// prefer]
+    /// prefer, or a stricter `PGSSLMODE`]
     ///
     /// If `--postgres-sslrootcert` is set, the default is verify-full. Unix sockets never use TLS.
     #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
@@ -114,12 +113,12 @@ impl DatabaseSettings {
     /// Builds the connection configuration.
     pub(crate) fn config(&self) -> Result<PostgresConfig, OpenError> {
         let mut config = match &self.database_url {
-            Some(url) => PostgresConfig::from_url(url)?,
-            None => PostgresConfig::from_parts(&self.parts())?,
+            Some(url) => PostgresConfig::from_url_and_variables(url, variable)?,
+            None => PostgresConfig::from_parts(&self.parts(), variable)?,
         };
 
         config.connections = self.database_connections;
-        config.pooling = self.database_pooling.parse().unwrap_or_default();
+        config.pooling = self.pooling();
         config.routing = self.routing().unwrap_or_default();
         config.migrate = match self.migrate {
             MigrateSetting::Run => MigrationPolicy::Run,
@@ -168,12 +167,13 @@ impl DatabaseSettings {
             "database_connections is {}; it must be at least 2",
             self.database_connections
         );
-        ensure!(
-            self.database_pooling.parse::<PoolingMode>().is_ok(),
-            "database_pooling is {:?}; set --database-pooling (KVSTORE_DATABASE_POOLING) to \
-             `session` or `transaction`",
-            self.database_pooling
-        );
+        if let Some(mode) = &self.database_pooling {
+            ensure!(
+                self.pooling().is_some(),
+                "database_pooling is {mode:?}; set --database-pooling (KVSTORE_DATABASE_POOLING) \
+                 to `session` or `transaction`"
+            );
+        }
 
         match storage {
             StorageBackend::Embedded => self.check_no_database_is_set(),
@@ -192,7 +192,7 @@ impl DatabaseSettings {
 
         let conflict = if matches!(storage, StorageBackend::Embedded) {
             "embedded storage; it needs --storage postgres and Citus"
-        } else if self.database_pooling.parse().ok() == Some(PoolingMode::Transaction) {
+        } else if self.pooling() == Some(PoolingMode::Transaction) {
             "--database-pooling transaction, because the node needs its own sessions on the workers"
         } else if has_cache {
             "a Redis cache (REDIS_URL), because writes on the workers would bypass its safeguards"
@@ -202,6 +202,10 @@ impl DatabaseSettings {
         bail!(
             "--database-routing workers (KVSTORE_DATABASE_ROUTING) cannot be used with {conflict}"
         );
+    }
+
+    fn pooling(&self) -> Option<PoolingMode> {
+        self.database_pooling.as_deref()?.parse().ok()
     }
 
     fn check_no_database_is_set(&self) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
 //! Configuration of the PostgreSQL store.
 
-use std::{str::FromStr, time::Duration};
+use std::time::Duration;
 
 use kvstore_storage::{
     Budget, OpenError, TimeLimits,
@@ -9,13 +9,15 @@ use kvstore_storage::{
 use kvstore_types::limits::{
     CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, DATABASE_CONNECTIONS_MAX_DEFAULT,
 };
-use tokio_postgres::{Config, config::Host};
+use tokio_postgres::config::Host;
 
 use super::{
     connect::{
-        connection_string::ConnectionString,
-        target::{ConnectTarget, DEFAULT_PORT},
+        connection_string,
+        parameters::ConnectionParameters,
+        target::{ConnectTarget, EstablishedConnection},
     },
+    errors::connect::{ConnectError, SchemaError},
     limits::{DATABASE_ARRIVAL_MS_MAX, DATABASE_WRITE_MS_MAX},
     pool::pooling_mode::PoolingMode,
 };
@@ -54,8 +56,9 @@ pub struct PostgresConfig {
     pub(super) changes_kept: FeedRetention,
     /// The maximum number of connections that this node opens.
     pub connections: usize,
-    /// The mode of the connection pooler in front of the database, if there is one.
-    pub pooling: PoolingMode,
+    /// With `None`, a connection through a pooler uses transaction mode, and a direct one uses
+    /// session mode.
+    pub pooling: Option<PoolingMode>,
     /// This must match the store. Routing to workers needs session pooling and no Redis cache.
     pub routing: Routing,
     pub migrate: MigrationPolicy,
@@ -90,40 +93,57 @@ pub struct DatabaseParts {
 
 impl PostgresConfig {
     /// Parses a libpq connection string, which is a URL
-    /// (`postgres://user:password@host:port/database`) or a list of `name=value` pairs. `sslmode`
-    /// and `sslrootcert` are supported, and `sslmode` defaults to `prefer`.
+    /// (`postgres://user:password@host:port/database`) or a list of `name=value` pairs.
     ///
     /// # Errors
     /// Fails if the string is invalid or the certificates cannot be read. The error does not
     /// include the string, because it may contain a password.
     pub fn from_url(url: &str) -> Result<Self, OpenError> {
-        let address = ConnectionString::parse(url);
-        let parsed = Config::from_str(&address.driver_text).map_err(|error| {
-            let reason = std::error::Error::source(&error)
-                .map_or_else(|| error.to_string(), ToString::to_string);
-            OpenError::Database(format!("the database URL is invalid: {reason}"))
-        })?;
-        if parsed.get_hosts().is_empty() && parsed.get_hostaddrs().is_empty() {
-            return Err(OpenError::Database("the database URL does not specify a host".into()));
-        }
-
-        let ports =
-            address.ports.as_deref().map(parse_ports).transpose().map_err(OpenError::Database)?;
-        Self::new(parsed, ports, address.sslmode.as_deref(), address.sslrootcert.as_deref())
+        Self::from_url_and_variables(url, |_| None)
     }
 
-    /// Creates a configuration from individual connection parameters.
+    /// Like [`Self::from_url`], but also applies those of libpq's environment variables that add
+    /// protection, such as `PGSSLMODE`.
     ///
     /// # Errors
-    /// Fails if `sslmode` is invalid or the certificates cannot be read.
-    pub fn from_parts(parts: &DatabaseParts) -> Result<Self, OpenError> {
-        let mut database = Config::new();
-        database.host(&parts.host).port(parts.port).user(&parts.user).dbname(&parts.database);
-        if let Some(password) = &parts.password {
-            database.password(password);
+    /// Also fails if a variable asks for a protection that is not supported.
+    pub fn from_url_and_variables(
+        url: &str,
+        variables: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, OpenError> {
+        let invalid =
+            |reason| OpenError::Database(format!("the database URL is invalid: {reason}"));
+
+        let mut parameters = connection_string::parse(url).map_err(invalid)?;
+        parameters.add_variables(variables).map_err(OpenError::Database)?;
+        parameters.into_target().map(Self::new).map_err(invalid)
+    }
+
+    /// Like [`Self::from_url_and_variables`], for individual connection parameters.
+    ///
+    /// # Errors
+    /// Fails if a parameter is invalid or the certificates cannot be read.
+    pub fn from_parts(
+        parts: &DatabaseParts,
+        variables: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, OpenError> {
+        let mut parameters = ConnectionParameters::default();
+        for (name, value) in [
+            ("host", Some(&parts.host)),
+            ("port", Some(&parts.port.to_string())),
+            ("user", Some(&parts.user)),
+            ("password", parts.password.as_ref()),
+            ("dbname", Some(&parts.database)),
+            ("sslmode", parts.sslmode.as_ref()),
+            ("sslrootcert", parts.sslrootcert.as_ref()),
+        ] {
+            if let Some(value) = value {
+                parameters.set(name, value.clone().into_bytes()).map_err(OpenError::Database)?;
+            }
         }
 
-        Self::new(database, None, parts.sslmode.as_deref(), parts.sslrootcert.as_deref())
+        parameters.add_variables(variables).map_err(OpenError::Database)?;
+        parameters.into_target().map(Self::new).map_err(OpenError::Database)
     }
 
     /// Sets how much of the change feed is retained. A change is deleted once it exceeds either
@@ -150,27 +170,31 @@ impl PostgresConfig {
         format!("{host}:{port}/{database}")
     }
 
-    /// Applies the default settings. `ports`, if given, overrides the ports in `database`.
-    fn new(
-        mut database: Config,
-        ports: Option<Vec<u16>>,
-        mode: Option<&str>,
-        sslrootcert: Option<&str>,
-    ) -> Result<Self, OpenError> {
-        if database.get_application_name().is_none() {
-            database.application_name("kvstore");
-        }
+    /// Opens a connection. Fails if it leads through a pooler that the routing cannot use.
+    pub(super) async fn connect(&self) -> Result<EstablishedConnection, ConnectError> {
+        let connection = self.target.connect().await?;
 
-        let ports = ports.unwrap_or_else(|| database.get_ports().to_vec());
-        Ok(Self {
-            target: ConnectTarget::new(database, ports, mode, sslrootcert)
-                .map_err(OpenError::Database)?,
+        if self.routing == Routing::Workers && self.pooling.is_none() && connection.has_pooler {
+            let reason = format!(
+                "{} is a connection pooler, but a node needs its own sessions; connect directly, \
+                 or set --database-pooling session if the pooler is in session mode",
+                self.target.first_address()
+            );
+            return Err(SchemaError::CannotRoute(reason).into());
+        }
+        Ok(connection)
+    }
+
+    /// Applies the default settings.
+    fn new(target: ConnectTarget) -> Self {
+        Self {
+            target,
             changes_kept: FeedRetention {
                 bytes: CHANGES_KEPT_BYTES_DEFAULT,
                 age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * SECONDS_PER_HOUR),
             },
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
-            pooling: PoolingMode::Session,
+            pooling: None,
             routing: Routing::Coordinator,
             migrate: MigrationPolicy::Run,
             budget: Budget::default(),
@@ -179,14 +203,6 @@ impl PostgresConfig {
             write_max: Duration::from_millis(DATABASE_WRITE_MS_MAX),
             arrival_max: Duration::from_millis(DATABASE_ARRIVAL_MS_MAX),
             time_limits: TimeLimits::PRODUCTION,
-        })
+        }
     }
-}
-
-/// Parses comma-separated ports. An empty element means the default port.
-fn parse_ports(text: &str) -> Result<Vec<u16>, String> {
-    text.split(',')
-        .map(|port| if port.is_empty() { Ok(DEFAULT_PORT) } else { port.parse() })
-        .collect::<Result<_, _>>()
-        .map_err(|_| format!("the database URL has an invalid port: {text:?}"))
 }

@@ -54,7 +54,7 @@ impl Database {
     /// Like `config`, but through the shared PgBouncer in transaction mode.
     pub(crate) fn pooled_config(&self) -> PostgresConfig {
         let mut config = config_for(&block_in_place(pooler).expect("a pooler").url(&self.name));
-        config.pooling = PoolingMode::Transaction;
+        config.pooling = Some(PoolingMode::Transaction);
         config
     }
 

@@ -300,7 +300,7 @@ impl PostgresFixture {
         let pooler_url =
             pooler().map_err(|error| CaseError::Failed(format!("{error:#}")))?.url(name);
         let mut config = PostgresConfig::from_url(&pooler_url)?;
-        config.pooling = PoolingMode::Transaction;
+        config.pooling = Some(PoolingMode::Transaction);
         Ok(config)
     }
 

@@ -67,7 +67,7 @@ fn pooled_node_does_not_depend_on_the_search_path() {
         let port = database.server.port();
         let pooler = block_in_place(|| PgBouncer::start(port, PoolMode::Transaction, 1)).unwrap();
         let mut config = config_for(&pooler.url(name));
-        config.pooling = PoolingMode::Transaction;
+        config.pooling = Some(PoolingMode::Transaction);
         let node = database.node_with(config).await;
         let after = node.changes_end().await.expect("a cursor");
         let empty_path = "SELECT pg_catalog.set_config('search_path', '', false)";
@@ -90,7 +90,7 @@ fn abandoned_read_behind_a_pooler_is_canceled_if_it_stalls() {
     run(async {
         let database = Database::new().await;
         let mut config = database.config();
-        config.pooling = PoolingMode::Transaction;
+        config.pooling = Some(PoolingMode::Transaction);
         let node = database.node_with(config).await;
         assert_eq!(value(&*node, "k").await.expect("a read"), None);
         let blocker = session(&database.server.url(&database.name)).await;

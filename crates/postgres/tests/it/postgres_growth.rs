@@ -69,7 +69,7 @@ impl<'a> Case<'a> {
     ) -> Self {
         let mut config = config_for(url);
         config.connections = 1;
-        config.pooling = pooling;
+        config.pooling = Some(pooling);
         config.reclaim_every = Some(Duration::from_millis(20));
 
         let clock = Arc::new(ManualClock::at(START));

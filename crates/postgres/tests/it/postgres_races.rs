@@ -87,7 +87,7 @@ fn read_of_locked_row_through_pooler_respects_lock_timeout() {
         let (_postgres, url, name) = database().await;
         let pooler = tokio::task::spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut config = PostgresConfig::from_url(&pooler.url(&name)).expect("a URL");
-        (config.pooling, config.reclaim_every) = (PoolingMode::Transaction, None);
+        (config.pooling, config.reclaim_every) = (Some(PoolingMode::Transaction), None);
         let clock = Arc::new(ManualClock::at(START));
         let store = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
         let ttl = Ttl::from_seconds(1).ok();

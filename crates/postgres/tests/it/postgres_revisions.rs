@@ -32,7 +32,7 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
         let url = postgres.create_database().expect("a database");
         let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut pooled = PostgresConfig::from_url(&pooler.url(database_name(&url))).expect("a URL");
-        pooled.pooling = PoolingMode::Transaction;
+        pooled.pooling = Some(PoolingMode::Transaction);
         let nodes =
             [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
         let keys: Vec<_> = (0..30).map(|number| format!("key-{number}")).collect();

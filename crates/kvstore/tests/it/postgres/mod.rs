@@ -5,6 +5,7 @@ mod cache;
 mod changes;
 mod citus;
 mod clock;
+mod connection_strings;
 mod doctor;
 mod early_evictions;
 mod guesses;

@@ -1,11 +1,11 @@
-//! Tests `--database-pooling transaction` with nodes behind a real PgBouncer, which can assign each
+//! Tests nodes behind a real PgBouncer, which can assign each
 //! transaction to a different connection.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, Entry, PutOptions, WriteOutcome};
-use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer};
+use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer, TestCa};
 use kvstore_types::{Condition, Key};
 use serde_json::Value;
 
@@ -161,9 +161,7 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
     // Start the nodes concurrently, so that they race to create the tables.
     let nodes = std::thread::scope(|scope| {
-        let started: Vec<_> = (0..3)
-            .map(|_| scope.spawn(|| serve(&url, &["--database-pooling", "transaction"])))
-            .collect();
+        let started: Vec<_> = (0..3).map(|_| scope.spawn(|| serve(&url, &[]))).collect();
         started.into_iter().map(|node| node.join().expect("a node")).collect::<Vec<_>>()
     });
     let urls: Vec<_> = nodes.iter().map(|node| node.url.clone()).collect();
@@ -247,7 +245,7 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
     postgres
         .sql("postgres", "ALTER ROLE postgres SET synchronous_commit = off")
         .expect("a setting");
-    let node = serve(&pooler.url(name), &["--database-pooling", "transaction"]);
+    let node = serve(&pooler.url(name), &[]);
     // A trigger records the settings of the writing transaction.
     let seen = "CREATE TABLE seen (setting text, timeout text); CREATE FUNCTION see() RETURNS \
         trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO seen VALUES \
@@ -293,13 +291,14 @@ fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
 }
 
 #[test]
-fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
+fn log_explains_a_wrong_override() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.create_database().expect("a database");
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
-    let (one, other) = (serve(&url, &[]), serve(&url, &[]));
+    let session = ["--database-pooling", "session"];
+    let (one, other) = (serve(&url, &session), serve(&url, &session));
     eventually("a node reports a missing prepared statement", || {
         for node in [&one, &other] {
             let load = [
@@ -319,4 +318,59 @@ fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
             transaction";
         one.log().contains(advice) || other.log().contains(advice)
     });
+}
+
+#[test]
+fn other_clients_inherit_nothing_from_any_command() {
+    const STATE: &str = "SELECT name, setting FROM pg_settings WHERE source = 'session' \
+        UNION ALL SELECT name, statement FROM pg_prepared_statements \
+        UNION ALL SELECT locktype, mode FROM pg_locks WHERE locktype = 'advisory' \
+            AND pid = pg_backend_pid() ORDER BY 1";
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
+    // With one server connection, every client gets the same session.
+    let pooler = PgBouncer::start(postgres.port(), PoolMode::Transaction, 1).expect("a pooler");
+    let database = postgres.create_database().expect("a database");
+    let url = pooler.url(database.rsplit('/').next().expect("a name"));
+    let state = || query_through_pooler(&postgres, &format!("{url}?application_name="), STATE);
+    let before = state();
+
+    for arguments in ["migrate", "migrate --changes off", "migrate --changes on", "doctor"] {
+        let mut command = kvstore(&Vec::from_iter(arguments.split(' ')));
+        command.args(["--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url", &url]);
+        expect_exit(&run(command, b""), 0);
+        assert_eq!(state(), before, "{arguments}");
+    }
+
+    let node = serve(&url, &[]);
+    for arguments in [&["put", "k", "v"][..], &["get", "k"], &["list"], &["delete", "k"]] {
+        assert_eq!(state(), before, "before {arguments:?}");
+        expect_exit(&node.client(arguments, b""), 0);
+    }
+    node.stop();
+    assert_eq!(state(), before);
+}
+
+#[test]
+fn only_a_pooler_is_taken_for_one() {
+    let authority = TestCa::new().expect("a CA");
+    let certificate = authority.issue(&["localhost"]).ok();
+    let postgres = PostgresServer::start(PostgresOptions { certificate, ..Default::default() })
+        .expect("PostgreSQL starts");
+    let direct = postgres.url("postgres");
+    let poolers = [PoolMode::Session, PoolMode::Transaction]
+        .map(|mode| PgBouncer::start(postgres.port(), mode, 20).expect("a pooler"));
+    let socket =
+        format!("host={} port={} user=postgres", postgres.socket_dir().display(), postgres.port());
+
+    for (url, has_pooler) in [
+        (format!("{direct}?sslmode=disable"), false),
+        (format!("{direct}?sslmode=require"), false),
+        (direct, false),
+        (socket, false),
+        (poolers[0].url("postgres"), true),
+        (poolers[1].url("postgres"), true),
+    ] {
+        let log = serve(&url, &[]).stop();
+        assert_eq!(log.contains("behind a connection pooler"), has_pooler, "{url}: {log}");
+    }
 }

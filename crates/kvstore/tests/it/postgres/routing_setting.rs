@@ -1,7 +1,8 @@
 //! Tests the cases in which routing to Citus workers is refused. They need no Citus.
 
-use kvstore_testkit::{FAKE_CITUS_CATALOG, PostgresServer};
+use kvstore_testkit::{FAKE_CITUS_CATALOG, PgBouncer, PoolMode, PostgresServer};
 
+use super::doctor::{assert_has_check, check_lines, doctor};
 use crate::support::running::{expect_exit, kvstore, run, text};
 
 fn refusal(url: &str, arguments: &[&str]) -> String {
@@ -36,4 +37,25 @@ fn routing_is_refused_with_its_reason() {
         let output = refusal(&url, arguments);
         assert!(output.contains(reason), "{arguments:?}: {output}");
     }
+}
+
+#[test]
+fn routing_through_a_pooler_needs_the_override() {
+    const ROUTING: &str = "--database-routing=workers";
+    let postgres = PostgresServer::shared().expect("a server");
+    let pooler = PgBouncer::start(postgres.port(), PoolMode::Session, 4).expect("a pooler");
+    let database = postgres.create_database().expect("a database");
+    let url = pooler.url(database.rsplit('/').next().expect("a name"));
+
+    for arguments in
+        [&["serve", ROUTING][..], &["migrate", ROUTING], &["migrate", "--distribute", ROUTING]]
+    {
+        let output = refusal(&url, arguments);
+        assert!(output.contains("--database-pooling session"), "{arguments:?}: {output}");
+    }
+    let report = check_lines(&doctor(&url, &[ROUTING]), 1);
+    assert_has_check(&report, "database|problem", "--database-pooling session");
+
+    let output = refusal(&url, &["serve", ROUTING, "--database-pooling=session"]);
+    assert!(output.contains("the store does not route"), "{output}");
 }

@@ -1,200 +1,180 @@
-//! Preprocesses a connection string in URL or `name=value` syntax. It extracts the libpq parameters
-//! that `tokio_postgres` handles differently or not at all: the TLS settings, a separate `port`,
-//! and parameters that have no effect here.
+//! Splits a connection string in URL or `name=value` syntax into its parameters, by the rules of
+//! libpq. `tokio_postgres` has other rules, with which some strings lead to another server.
+//!
+//! No error quotes the string, because any part of a malformed one may belong to the password.
 
 use percent_encoding::percent_decode_str;
 
-const SSLMODE: &str = "sslmode";
-const SSLROOTCERT: &str = "sslrootcert";
-/// libpq parameters that are ignored, because Kerberos is not supported, the encoding is always
-/// UTF-8, and the store always looks for a primary.
-#[rustfmt::skip]
-const IGNORED: &[&str] = &[
-    "client_encoding", "gssdelegation", "gssencmode", "gsslib", "krbsrvname", "sslcompression", "sslsni", "target_session_attrs",
-];
+use super::parameters::{ConnectionParameters, is_keyword};
 
-/// A connection string, split into the TLS settings, the ports and the remainder.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ConnectionString {
-    /// The connection string without the extracted parameters, for `tokio_postgres` to parse.
-    pub(crate) driver_text: String,
-    pub(crate) sslmode: Option<String>,
-    pub(crate) sslrootcert: Option<String>,
-    /// Comma-separated ports, which override the ports given with the hosts.
-    pub(crate) ports: Option<String>,
+const SCHEMES: [&str; 2] = ["postgres://", "postgresql://"];
+const AMBIGUOUS_AT: &str = "it is unclear where its host begins; in the user, password and \
+    database, write @ as %40, / as %2F and ? as %3F";
+
+/// Returns the parameters, or a description of the mistake.
+pub(crate) fn parse(text: &str) -> Result<ConnectionParameters, String> {
+    match SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)) {
+        Some(rest) => parse_url(rest),
+        None => parse_pairs(text),
+    }
 }
 
-/// What becomes of one parameter.
-enum Handling<'a> {
-    Consumed,
-    /// `tokio_postgres` receives the parameter under this name.
-    PassAs(&'a str),
-}
+/// Parses `user:password@host:port,host:port/database?name=value`, in which every part is optional.
+fn parse_url(text: &str) -> Result<ConnectionParameters, String> {
+    let (login, rest) = match text.split_once('@') {
+        Some((login, rest)) if !login.contains('/') => (login, rest),
+        _ => ("", text),
+    };
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
 
-impl ConnectionString {
-    /// Splits a connection string. Malformed input is passed through, so that `tokio_postgres`
-    /// reports the error.
-    pub(crate) fn parse(text: &str) -> Self {
-        let is_url = ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme));
-        if is_url { Self::parse_url(text) } else { Self::parse_key_values(text) }
+    // In both cases, libpq would take a part of a password for the host or the database.
+    let login_has_query = login
+        .split(['?', '&'])
+        .skip(1)
+        .any(|pair| pair.split_once('=').is_some_and(|(name, _)| is_keyword(name)));
+    if login_has_query || location.contains('@') {
+        return Err(AMBIGUOUS_AT.into());
     }
 
-    fn parse_url(text: &str) -> Self {
-        // Start searching after the password, which may contain a question mark.
-        let host_start = text.find('@').unwrap_or_default();
-        let (_, from_host) = text.split_at(host_start);
-        let Some(query_offset) = from_host.find('?') else {
-            return Self { driver_text: text.to_owned(), ..Self::default() };
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (servers, database) = location.split_once('/').unwrap_or((location, ""));
+    let (hosts, ports) = split_servers(servers)?;
+
+    let mut parameters = ConnectionParameters::default();
+    for (name, value) in [
+        ("user", user),
+        ("password", password),
+        ("host", &hosts),
+        ("port", &ports),
+        ("dbname", database),
+    ] {
+        if !value.is_empty() {
+            parameters.set(name, decode(value)?)?;
+        }
+    }
+
+    parse_query(query, &mut parameters)?;
+    Ok(parameters)
+}
+
+/// Turns `a:1,b:2` into the lists `a,b` and `1,2`.
+fn split_servers(servers: &str) -> Result<(String, String), String> {
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
+
+    for server in servers.split(',') {
+        let (host, port) = match server.strip_prefix('[') {
+            Some(rest) => split_ipv6(rest).ok_or("write an IPv6 address as [::1] or [::1]:5432")?,
+            None => server.split_once(':').unwrap_or((server, "")),
+        };
+        hosts.push(host);
+        ports.push(port);
+    }
+
+    Ok((hosts.join(","), ports.join(",")))
+}
+
+/// Splits the text after an opening bracket into the address and the port.
+fn split_ipv6(text: &str) -> Option<(&str, &str)> {
+    let (address, rest) = text.split_once(']')?;
+    let port = if rest.is_empty() { rest } else { rest.strip_prefix(':')? };
+    (!address.is_empty()).then_some((address, port))
+}
+
+fn parse_query(query: &str, parameters: &mut ConnectionParameters) -> Result<(), String> {
+    for pair in query.split_terminator('&') {
+        let Some((name, value)) = pair.split_once('=').filter(|(_, value)| !value.contains('='))
+        else {
+            return Err("each parameter needs exactly one =; in a value, write = as %3D and & as \
+                %26"
+            .into());
         };
 
-        let (before_query, query) = text.split_at(host_start + query_offset);
-        let mut address = Self { driver_text: before_query.to_owned(), ..Self::default() };
-        let mut separator = '?';
-        for pair in query.trim_start_matches('?').split('&') {
-            if let Some((name, value)) = pair.split_once('=') {
-                let decoded = percent_decode_str(value).decode_utf8_lossy();
-                let Handling::PassAs(passed_name) = address.extract_parameter(name, &decoded)
-                else {
-                    continue;
-                };
-                address.driver_text.push_str(&format!("{separator}{passed_name}={value}"));
-            } else {
-                address.driver_text.push(separator);
-                address.driver_text.push_str(pair);
-            }
-            separator = '&';
+        let name = decode(name)?;
+        let value = decode(value)?;
+        if name == b"ssl" && value == b"true" {
+            // This is the syntax of JDBC, which libpq accepts in URLs.
+            parameters.require_tls();
+        } else {
+            parameters.set(&String::from_utf8_lossy(&name), value)?;
         }
-
-        address
     }
-
-    fn parse_key_values(text: &str) -> Self {
-        let mut address = Self::default();
-        let mut remaining = text;
-
-        while let Some((name, after_equals)) = remaining.split_once('=') {
-            let from_value = after_equals.trim_start();
-            let (raw, value) = parse_value(from_value);
-            remaining = from_value.split_at(raw.len()).1;
-
-            if let Handling::PassAs(passed_name) = address.extract_parameter(name.trim(), &value) {
-                address.driver_text.push_str(&format!("{passed_name}={raw} "));
-            }
-        }
-
-        address.driver_text.push_str(remaining);
-        address
-    }
-
-    /// Stores or ignores a parameter that `tokio_postgres` must not receive.
-    fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Handling<'a> {
-        match name {
-            SSLMODE => self.sslmode = Some(value.to_owned()),
-            // This is the JDBC syntax, which libpq also accepts in URLs.
-            "ssl" if value == "true" => {
-                self.sslmode.get_or_insert("require".into());
-            }
-            SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
-            "port" => self.ports = Some(value.to_owned()),
-            // `tokio_postgres` has a different name for this libpq parameter.
-            "keepalives_count" => return Handling::PassAs("keepalives_retries"),
-            ignored if IGNORED.contains(&ignored) => {}
-            other => return Handling::PassAs(other),
-        }
-        Handling::Consumed
-    }
+    Ok(())
 }
 
-/// Parses the value at the start of `text`, and returns both its source text and its unescaped
-/// form.
-fn parse_value(text: &str) -> (&str, String) {
-    let is_quoted = text.starts_with('\'');
+fn decode(text: &str) -> Result<Vec<u8>, String> {
+    let is_valid = text.split('%').skip(1).all(|escaped| {
+        let digits = escaped.get(..2).unwrap_or("00");
+        digits != "00" && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+    });
+    if !is_valid {
+        return Err("it has an invalid percent-encoding; write % as %25".into());
+    }
+    Ok(percent_decode_str(text).collect())
+}
+
+/// Parses `name=value` pairs that are separated by spaces.
+fn parse_pairs(text: &str) -> Result<ConnectionParameters, String> {
+    let mut parameters = ConnectionParameters::default();
+    let mut remaining = text.trim_ascii_start();
+
+    while !remaining.is_empty() {
+        let pair = remaining.split_once('=').filter(|(name, _)| !name.contains("://"));
+        let Some((name, after_equals)) = pair else {
+            return Err("it must start with postgres://, or consist of name=value pairs with \
+                single quotes around any value that has spaces"
+                .into());
+        };
+
+        let (value, rest) = parse_value(after_equals.trim_ascii_start())?;
+        parameters.set(name.trim_ascii_end(), value.into_bytes())?;
+        remaining = rest.trim_ascii_start();
+    }
+
+    Ok(parameters)
+}
+
+/// Returns the unescaped value at the start of `text`, and the text after it.
+fn parse_value(text: &str) -> Result<(String, &str), String> {
+    let quoted = text.strip_prefix('\'');
+    let is_quoted = quoted.is_some();
+    let mut characters = quoted.unwrap_or(text).chars();
     let mut value = String::new();
 
-    let mut characters = text.char_indices();
-    if is_quoted {
-        // The opening quote is not part of the value.
-        characters.next();
-    }
-
-    while let Some((offset, character)) = characters.next() {
-        match character {
-            '\\' => {
-                if let Some((_, escaped)) = characters.next() {
-                    value.push(escaped);
-                }
-            }
-            '\'' if is_quoted => {
-                let after_quote = offset + 1;
-                return (text.split_at(after_quote).0, value);
-            }
-            space if !is_quoted && space.is_whitespace() => {
-                return (text.split_at(offset).0, value);
-            }
-            other => value.push(other),
+    loop {
+        match characters.next() {
+            Some('\\') => value.extend(characters.next()),
+            Some('\'') if is_quoted => break,
+            Some(space) if !is_quoted && space.is_ascii_whitespace() => break,
+            Some(other) => value.push(other),
+            None if is_quoted => return Err("a value lacks its closing quote".into()),
+            None => break,
         }
     }
-    (text, value)
+
+    Ok((value, characters.as_str()))
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio_postgres::config::Host;
+
     use super::*;
 
     #[test]
-    fn tls_parameters_are_extracted_from_both_syntaxes() {
-        for (text, rest, sslmode, sslrootcert) in [
-            ("postgres://u:p@h/d", "postgres://u:p@h/d", None, None),
-            ("postgres://u:a?b@h/d?sslmode=require", "postgres://u:a?b@h/d", Some("require"), None),
-            (
-                "postgresql://h/d?a=1&sslmode=verify-full&b=2&sslrootcert=%2Fa%20b",
-                "postgresql://h/d?a=1&b=2",
-                Some("verify-full"),
-                Some("/a b"),
-            ),
-            ("host=h sslmode=disable dbname=d", "host=h dbname=d", Some("disable"), None),
-            (
-                "postgres://h/d?ssl=true&target_session_attrs=primary&gssencmode=disable",
-                "postgres://h/d",
-                Some("require"),
-                None,
-            ),
-            (
-                "postgres://h/d?keepalives_count=3&client_encoding=utf8&x",
-                "postgres://h/d?keepalives_retries=3&x",
-                None,
-                None,
-            ),
-            (
-                r"sslrootcert = '/a \'b' password='x sslmode=no' user=u",
-                "password='x sslmode=no' user=u",
-                None,
-                Some("/a 'b"),
-            ),
-        ] {
-            let address = ConnectionString::parse(text);
-            assert_eq!(address.driver_text.trim(), rest, "for {text}");
-            assert_eq!(
-                (address.sslmode.as_deref(), address.sslrootcert.as_deref()),
-                (sslmode, sslrootcert),
-                "for {text}"
-            );
+    fn ipv6_addresses_keep_their_ports() {
+        let target = parse("postgres://[::1]:1,[::2]/d").unwrap().into_target().unwrap();
+        assert_eq!(target.config.get_hosts(), ["::1", "::2"].map(|name| Host::Tcp(name.into())));
+        assert_eq!([target.port(0), target.port(1)], [1, 5432]);
+
+        for text in ["postgres://[::1", "postgres://[]", "postgres://[::1]1"] {
+            assert!(parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn port_parameter_is_extracted() {
-        for text in ["postgres://h/d?port=5433", "host=h port=5433 dbname=d"] {
-            let address = ConnectionString::parse(text);
-            assert_eq!(address.ports.as_deref(), Some("5433"), "for {text}");
-            assert!(!address.driver_text.contains("5433"), "{}", address.driver_text);
-        }
-    }
-
-    #[test]
-    fn malformed_input_is_passed_through() {
-        for text in ["", "nonsense", "host", "host='open"] {
-            assert_eq!(ConnectionString::parse(text).driver_text.trim(), text);
-        }
+    fn password_may_be_any_bytes() {
+        let target = parse("postgres://u:%ff:%2f@h").unwrap().into_target().unwrap();
+        assert_eq!(target.config.get_password(), Some(&b"\xff:/"[..]));
     }
 }

@@ -11,11 +11,16 @@ use parking_lot::Mutex;
 use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
     Client, Config, Connection, Error, SimpleQueryMessage, Socket,
-    config::{Host, LoadBalanceHosts, SslMode as DriverSslMode, TargetSessionAttrs},
+    config::{
+        Host, LoadBalanceHosts, SslMode as DriverSslMode, SslNegotiation, TargetSessionAttrs,
+    },
     error::SqlState,
 };
 
-use super::tls::{PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector};
+use super::{
+    announced_process::announced_process_id,
+    tls::{PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector},
+};
 use crate::database::{
     errors::{
         classify::{describe_error, describe_tls_failure},
@@ -27,11 +32,7 @@ use crate::database::{
 /// The future that performs the I/O for a `Client`.
 pub(crate) type ConnectionDriver = Connection<Socket, PostgresTlsStream>;
 
-pub(crate) const DEFAULT_PORT: u16 = 5432;
-
-/// Queries whether a server is a standby and whether it is read-only.
-const QUERY_SERVER_ROLE: &str =
-    "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
+const DEFAULT_PORT: u16 = 5432;
 
 /// An established connection.
 pub(crate) struct EstablishedConnection {
@@ -39,6 +40,8 @@ pub(crate) struct EstablishedConnection {
     pub(crate) driver: ConnectionDriver,
     /// Whether the server is a read-only primary.
     pub(crate) is_read_only: bool,
+    /// Whether the connection leads through a pooler (`announced_process.rs`).
+    pub(crate) has_pooler: bool,
 }
 
 #[derive(Clone)]
@@ -98,6 +101,11 @@ impl ConnectTarget {
             // As in libpq, the host name must be verified, because anyone can get a certificate
             // from a public CA.
             return Err("sslrootcert=system requires sslmode=verify-full".into());
+        }
+
+        let may_skip_tls = matches!(mode, SslMode::Disable | SslMode::Allow | SslMode::Prefer);
+        if config.get_ssl_negotiation() == SslNegotiation::Direct && may_skip_tls {
+            return Err("sslnegotiation=direct requires sslmode=require or a stricter mode".into());
         }
 
         check_list_lengths(&config, &ports)?;
@@ -281,7 +289,8 @@ impl ConnectTarget {
             (connected, _) => connected?,
         };
 
-        let query = client.simple_query(QUERY_SERVER_ROLE);
+        let sql = first_query(announced_process_id(&client).await);
+        let query = client.simple_query(&sql);
         let messages = tokio::select! {
             biased;
             messages = query => messages?,
@@ -300,7 +309,8 @@ impl ConnectTarget {
         }
 
         let is_read_only = row.is_some_and(|row| row.get(1) == Some("on"));
-        Ok(EstablishedConnection { client, driver, is_read_only })
+        let has_pooler = row.is_none_or(|row| row.get(2) != Some("t"));
+        Ok(EstablishedConnection { client, driver, is_read_only, has_pooler })
     }
 
     /// Builds the configuration for connecting to a single address.
@@ -311,6 +321,8 @@ impl ConnectTarget {
         match self.hosts.get(host) {
             Some(Host::Tcp(name)) => address_config.host(name),
             Some(Host::Unix(socket_dir)) => address_config.host_path(socket_dir),
+            // `tokio_postgres` needs a name for TLS, whereas libpq needs one only to verify it.
+            None if self.mode != SslMode::VerifyFull => address_config.host(self.name(host)),
             None => &mut address_config,
         };
 
@@ -359,6 +371,20 @@ impl ConnectTarget {
             (None, None) => "the host".into(),
         }
     }
+}
+
+/// Returns a query for whether the server is a standby, whether it is read-only, and whether the
+/// connection is direct.
+///
+/// The query also names a direct session, unless it has a name. As a startup parameter, that name
+/// would pass through PgBouncer, which leaves it to the next client that has none.
+fn first_query(announced_process_id: Option<i32>) -> String {
+    let is_direct = format!("pg_backend_pid() = {}", announced_process_id.unwrap_or_default());
+    format!(
+        "SELECT pg_is_in_recovery(), current_setting('transaction_read_only'), {is_direct}, \
+         CASE WHEN {is_direct} AND current_setting('application_name') = '' \
+         THEN set_config('application_name', 'kvstore', false) END"
+    )
 }
 
 /// Checks that the lists of hosts, addresses and ports have compatible lengths.

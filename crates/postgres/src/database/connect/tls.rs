@@ -41,10 +41,9 @@ impl FromStr for SslMode {
             "require" => Ok(Self::Require),
             "verify-ca" => Ok(Self::VerifyCa),
             "verify-full" => Ok(Self::VerifyFull),
-            other => Err(format!(
-                "sslmode {other:?} is invalid; use disable, allow, prefer, require, verify-ca or \
-                 verify-full"
-            )),
+            _ => Err("sslmode is invalid; use disable, allow, prefer, require, verify-ca or \
+                verify-full"
+                .into()),
         }
     }
 }

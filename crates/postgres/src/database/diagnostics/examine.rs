@@ -101,7 +101,7 @@ pub(super) fn grant_statements(role: &str, missing: &[String]) -> String {
 pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, OpenError> {
     let limit = config.target.connect_timeout_total();
     let query = timeout(limit, async {
-        let EstablishedConnection { client, driver, .. } = config.target.connect().await?;
+        let EstablishedConnection { client, driver, .. } = config.connect().await?;
         let driver_task = tokio::spawn(driver);
         let facts = collect_facts(&client).await;
         driver_task.abort();

@@ -22,6 +22,7 @@ use tokio_postgres::{AsyncMessage, error::Severity};
 
 use super::{
     connection::DatabaseConnection,
+    pooling_mode::PoolingMode,
     session_setup::{PreparedSession, SessionSetup, check_row_access},
     state::PoolState,
 };
@@ -29,7 +30,7 @@ use crate::database::{
     config::PostgresConfig,
     connect::{
         cancel::CancelOnDrop,
-        target::{ConnectTarget, ConnectionDriver, EstablishedConnection},
+        target::{ConnectionDriver, EstablishedConnection},
     },
     errors::connect::ConnectError,
     limits::{DATABASE_CONNECTION_SECONDS_MAX, DATABASE_POLICY_RECHECK_MS},
@@ -38,7 +39,7 @@ use crate::database::{
 };
 
 pub(super) struct ConnectionManager {
-    pub(super) target: ConnectTarget,
+    pub(super) config: PostgresConfig,
     pub(super) state: PoolState,
     setup: SessionSetup,
 }
@@ -51,18 +52,21 @@ impl ConnectionManager {
     ) -> Self {
         let worker = (layout == TableLayout::Worker).then(|| config.target.first_address());
         let setup = SessionSetup::new(&config, layout, clock);
-        Self { target: config.target, state: PoolState::new(worker), setup }
+        Self { config, state: PoolState::new(worker), setup }
     }
 
     async fn connect(&self) -> Result<DatabaseConnection, ConnectError> {
         let generation = self.state.generation();
-        let EstablishedConnection { client, driver, is_read_only } = self.target.connect().await?;
+        let EstablishedConnection { client, driver, is_read_only, has_pooler } =
+            self.config.connect().await?;
+        let pooling = self.config.pooling.unwrap_or_else(|| PoolingMode::detected(has_pooler));
         let warnings = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
 
         // The guard cancels the setup statements if this future is dropped during `prepare`.
-        let cancel_guard = CancelOnDrop::new(client.cancel_token(), task.clone(), &self.target);
-        let prepared = self.setup.prepare(&client, &self.state).await;
+        let cancel_guard =
+            CancelOnDrop::new(client.cancel_token(), task.clone(), &self.config.target);
+        let prepared = self.setup.prepare(&client, pooling, &self.state).await;
         cancel_guard.disarm();
         let PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows } =
             prepared?;
@@ -77,7 +81,7 @@ impl ConnectionManager {
             client,
             statements,
             shard_statements: HashMap::new(),
-            pooling: self.setup.pooling,
+            pooling,
             begin,
             is_distributed,
             is_read_only,
@@ -133,7 +137,8 @@ impl managed::Manager for ConnectionManager {
             *checked_at = Instant::now();
             let check =
                 check_row_access(&connection.client, &connection.statements.schema, &self.state);
-            let Ok(access) = timeout(self.target.connect_timeout_total(), check).await else {
+            let Ok(access) = timeout(self.config.target.connect_timeout_total(), check).await
+            else {
                 connection.task.abort();
                 self.state.invalidate_all();
                 return Err(RecycleError::message("the database did not respond in time"));

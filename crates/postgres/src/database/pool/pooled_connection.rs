@@ -186,7 +186,7 @@ impl Drop for PooledConnection {
         }
 
         let token = connection.client.cancel_token();
-        let target = self.pool.manager().target.clone();
+        let target = self.pool.manager().config.target.clone();
         match connection.pooling {
             PoolingMode::Session => cancel_and_close(token, connection.task, target),
             // PgBouncer 1.18 to 1.20 can crash if a statement ends while it is being canceled

@@ -11,23 +11,21 @@
 //! write. Nodes in both modes can share a database. PgBouncer needs neither
 //! `max_prepared_statements` nor `ignore_startup_parameters`.
 //!
-//! If a node uses session mode behind a transaction pooler, the result depends on whether the
-//! pooler tracks prepared statements. If it does not, the node's prepared statements fail. If it
-//! does, requests succeed, but the node's session settings leak to other clients. PgBouncer can
-//! track prepared statements since version 1.21, and does so by default since 1.24.
+//! A pooler does not reveal its mode, so a connection through any pooler uses transaction mode unless
+//! the configuration says otherwise. In session mode behind a transaction pooler, the node's settings
+//! would leak to other clients, and its prepared statements could fail.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, str::FromStr, sync::Once};
 
 use crate::database::limits::{
     DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX,
 };
 
 /// How long a client connection keeps the same server session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PoolingMode {
     /// The session lasts as long as the connection. This applies without a pooler or with a pooler
     /// in session mode.
-    #[default]
     Session,
     Transaction,
 }
@@ -38,6 +36,22 @@ pub enum PoolingMode {
 pub struct PoolingError;
 
 impl PoolingMode {
+    /// Returns the mode that is safe for a connection.
+    pub(super) fn detected(has_pooler: bool) -> Self {
+        static REPORTED: Once = Once::new();
+
+        if !has_pooler {
+            return Self::Session;
+        }
+        REPORTED.call_once(|| {
+            tracing::info!(
+                "the database is behind a connection pooler, so the node keeps no session state; \
+                 if the pooler is in session mode, --database-pooling session is faster"
+            );
+        });
+        Self::Transaction
+    }
+
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -47,7 +47,6 @@ use crate::database::{
 };
 
 pub(super) struct SessionSetup {
-    pub(super) pooling: PoolingMode,
     /// Unprepared statements that all connections share in transaction pooling mode.
     shared_statements: Mutex<Option<Arc<Statements>>>,
     layout: TableLayout,
@@ -81,7 +80,6 @@ impl SessionSetup {
         clock: Arc<PostgresStoreClock>,
     ) -> Self {
         Self {
-            pooling: config.pooling,
             shared_statements: Mutex::new(None),
             layout,
             migrate: config.migrate,
@@ -94,6 +92,7 @@ impl SessionSetup {
     pub(super) async fn prepare(
         &self,
         client: &Client,
+        pooling: PoolingMode,
         pool: &PoolState,
     ) -> Result<PreparedSession, ConnectError> {
         let shared_statements = self.shared_statements.lock().clone();
@@ -102,10 +101,10 @@ impl SessionSetup {
         // This comes first, because a hidden schema version would lead to new, empty tables.
         let policies = check_row_access(client, &schema, pool).await?;
         if self.layout == TableLayout::Worker {
-            return self.prepare_on_worker(client, policies, pool).await;
+            return self.prepare_on_worker(client, pooling, policies, pool).await;
         }
         self.migrate_once(client).await?;
-        let server = self.configure_session(client, &schema, policies).await?;
+        let server = self.configure_session(client, pooling, &schema, policies).await?;
 
         let (is_distributed, is_feed_on) =
             tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
@@ -117,12 +116,12 @@ impl SessionSetup {
         // Behind a transaction pooler, hidden rows are detected by a guard clause in each query
         // (`row_security.rs`). Citus would evaluate that clause on its workers, which lack most of
         // the tables.
-        let can_detect_policies = self.pooling == PoolingMode::Session || !is_distributed;
+        let can_detect_policies = pooling == PoolingMode::Session || !is_distributed;
         let notices_hidden_rows = policies == RolePolicies::None && can_detect_policies;
         let has_guards = notices_hidden_rows;
-        let statements = self.statements(client, has_guards).await?;
+        let statements = self.statements(client, pooling, has_guards).await?;
 
-        let mut begin = BeginStatements::new(self.pooling);
+        let mut begin = BeginStatements::new(pooling);
         if is_distributed {
             let setting = client.query_typed_one("SHOW synchronous_commit", &[]).await?;
             begin.extend_to_workers(setting.try_get(0)?);
@@ -135,19 +134,21 @@ impl SessionSetup {
     async fn prepare_on_worker(
         &self,
         client: &Client,
+        pooling: PoolingMode,
         policies: RolePolicies,
         pool: &PoolState,
     ) -> Result<PreparedSession, ConnectError> {
         check_citus_version(client).await?;
-        let server = self.configure_session(client, &SchemaQualifier::default(), policies).await?;
+        let server =
+            self.configure_session(client, pooling, &SchemaQualifier::default(), policies).await?;
         client.batch_execute("SET citus.enable_manual_changes_to_shards = on").await?;
         pool.features.record_feed_on(false);
 
         Ok(PreparedSession {
             server,
             is_distributed: false,
-            statements: self.statements(client, false).await?,
-            begin: BeginStatements::new(self.pooling),
+            statements: self.statements(client, pooling, false).await?,
+            begin: BeginStatements::new(pooling),
             notices_hidden_rows: policies == RolePolicies::None,
         })
     }
@@ -183,6 +184,7 @@ impl SessionSetup {
     async fn configure_session(
         &self,
         client: &Client,
+        pooling: PoolingMode,
         schema: &SchemaQualifier,
         policies: RolePolicies,
     ) -> Result<i64, Error> {
@@ -198,7 +200,7 @@ impl SessionSetup {
                 .map(|ms| format!("{ms}ms"));
         let [statement, lock, idle] = &limits;
 
-        let row = match self.pooling {
+        let row = match pooling {
             PoolingMode::Session => {
                 let parameters: [(&(dyn ToSql + Sync), Type); 5] = [
                     (statement, Type::TEXT),
@@ -231,9 +233,10 @@ impl SessionSetup {
     async fn statements(
         &self,
         client: &Client,
+        pooling: PoolingMode,
         has_guards: bool,
     ) -> Result<Arc<Statements>, Error> {
-        if self.pooling == PoolingMode::Session {
+        if pooling == PoolingMode::Session {
             return Statements::prepare(client, &self.layout).await.map(Arc::new);
         }
 

@@ -71,7 +71,7 @@ pub(crate) async fn distribute(
     config: PostgresConfig,
 ) -> Result<(usize, DistributeOutcome), OpenError> {
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(open_error)?;
+        config.connect().await.map_err(open_error)?;
 
     let driver_task = tokio::spawn(driver);
     let outcome = try_distribute(&client).await;

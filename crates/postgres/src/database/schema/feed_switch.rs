@@ -17,7 +17,7 @@ use crate::database::{
 /// Connects and turns the feed on or off. The schema must be current.
 pub(crate) async fn switch_feed(config: PostgresConfig, is_on: bool) -> Result<(), OpenError> {
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(open_error)?;
+        config.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);

@@ -58,7 +58,7 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
 /// Connects and migrates the schema. Returns the number of migrations that ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(open_error)?;
+        config.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
