@@ -13,11 +13,12 @@ mod redis_cache;
 
 pub use database::{
     CitusWorker, DatabaseFacts, DatabaseParts, DistributeOutcome, HIDDEN_ROWS_ADVICE,
-    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, Routing, WorkerFacts, WorkerRoute,
+    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, Routing, WebAccess, WorkerFacts,
+    WorkerRoute,
 };
 pub use open::{
-    distribute_postgres, examine_postgres, examine_postgres_routing, examine_redis,
-    migrate_postgres, open_cached, open_postgres, open_postgres_with_clock, switch_postgres_feed,
-    switch_postgres_routing,
+    close_postgres_tables, distribute_postgres, examine_postgres, examine_postgres_routing,
+    examine_redis, migrate_postgres, open_cached, open_postgres, open_postgres_with_clock,
+    switch_postgres_feed, switch_postgres_routing,
 };
 pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

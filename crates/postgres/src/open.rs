@@ -12,7 +12,7 @@ use kvstore_storage::{BackingStore, Clock, OpenError, Store};
 use crate::{
     database::{
         self, DatabaseFacts, DistributeOutcome, PostgresConfig, PostgresStore, TimeSource,
-        WorkerRoute,
+        WebAccess, WorkerRoute,
     },
     redis_cache::{self, CacheConfig, CachedStore, RedisFacts},
 };
@@ -59,6 +59,17 @@ pub fn open_cached(
 /// Returns [`OpenError::Database`] if the database is unreachable or rejects the migration.
 pub fn migrate_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<usize, OpenError>> {
     Box::pin(database::migrate(config))
+}
+
+/// Revokes the privileges of `PUBLIC`, `anon` and `authenticated` on the existing tables. Returns
+/// the access that remains.
+///
+/// # Errors
+/// Returns [`OpenError::Database`] if the database is unreachable.
+pub fn close_postgres_tables(
+    config: PostgresConfig,
+) -> BoxFuture<'static, Result<Option<WebAccess>, OpenError>> {
+    Box::pin(database::close_tables(config))
 }
 
 /// Migrates the schema and shards the entries table by key across the workers of a Citus cluster.

@@ -1,6 +1,8 @@
 //! `kvstore migrate`: creates or upgrades the PostgreSQL schema for
 //! `kvstore serve --storage postgres`.
 
+use std::io::{self, Write};
+
 use clap::{Args, ValueEnum};
 use kvstore_postgres::{DistributeOutcome, Routing};
 
@@ -14,7 +16,8 @@ use crate::{
 /// Create or upgrade the PostgreSQL schema
 ///
 /// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other
-/// migrations are running.
+/// migrations are running. The command also revokes the privileges of `PUBLIC`, `anon` and
+/// `authenticated` on the tables.
 ///
 /// With `--database-routing`, this also switches a Citus store to that routing. All nodes must be
 /// stopped for that step. Without the setting, the routing stays as it is.
@@ -74,6 +77,10 @@ impl MigrateCommand {
             Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
         output::print((summary + distribution_note).as_bytes())?;
+
+        if let Some(access) = database::close_tables(&settings)? {
+            writeln!(io::stderr(), "warning: {access}")?;
+        }
 
         if let Some(routing) = settings.database.routing()
             && database::switch_routing(&settings)?

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, WorkerRoute,
-    distribute_postgres, examine_postgres, examine_postgres_routing, migrate_postgres, open_cached,
-    open_postgres, switch_postgres_feed, switch_postgres_routing,
+    CacheConfig, DatabaseFacts, DistributeOutcome, PostgresConfig, WebAccess, WorkerRoute,
+    close_postgres_tables, distribute_postgres, examine_postgres, examine_postgres_routing,
+    migrate_postgres, open_cached, open_postgres, switch_postgres_feed, switch_postgres_routing,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -42,6 +42,11 @@ pub(crate) fn migrate(settings: &ServerSettings) -> anyhow::Result<usize> {
 /// Like [`migrate`], but also shards the entries table.
 pub(crate) fn distribute(settings: &ServerSettings) -> anyhow::Result<(usize, DistributeOutcome)> {
     run_blocking(settings, distribute_postgres(config(settings)?))
+}
+
+/// Closes the tables to web roles, and returns the access that remains.
+pub(crate) fn close_tables(settings: &ServerSettings) -> anyhow::Result<Option<WebAccess>> {
+    run_blocking(settings, close_postgres_tables(config(settings)?))
 }
 
 /// Turns the change feed of a migrated database on or off.

@@ -80,13 +80,13 @@ pub use self::{
     },
     pool::pooling_mode::{PoolingError, PoolingMode},
     routing::examine::WorkerRoute,
-    schema::distribute::DistributeOutcome,
+    schema::{distribute::DistributeOutcome, web_access::WebAccess},
     statements::row_security::HIDDEN_ROWS_ADVICE,
 };
 pub(crate) use self::{
     diagnostics::examine::examine,
     routing::{examine::examine_routing, switch::switch_routing},
-    schema::{distribute::distribute, feed_switch::switch_feed, migrate},
+    schema::{distribute::distribute, feed_switch::switch_feed, migrate, web_access::close_tables},
     store::PostgresStore,
     store_clock::TimeSource,
 };

@@ -24,6 +24,7 @@ use super::{
         citus_workers::WorkerMonitor,
         startup::{FirstContact, connect_and_check},
         statistics::DatabaseStatistics,
+        web_access_monitor::WebAccessMonitor,
     },
     expiry::{clock_keeper::ClockKeeper, saved_time::SavedTime, sweeper::Sweeper},
     feed::{ChangeFeed, FeedTrimmer},
@@ -141,8 +142,10 @@ impl PostgresStore {
         let trimmer = FeedTrimmer::new(pool, &self.feed, config.changes_kept);
         let statistics = Arc::clone(&self.statistics);
         let monitor = WorkerMonitor(Arc::clone(pool));
+        let web_access = WebAccessMonitor(Arc::clone(pool));
         tasks.extend([
             BackgroundTask::spawn(ClockKeeper::new(context).run()),
+            BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, web_access),
             BackgroundTask::repeat(pool, every, trimmer),
             BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, statistics),
             BackgroundTask::repeat(pool, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),

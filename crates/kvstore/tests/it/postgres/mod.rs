@@ -19,3 +19,4 @@ mod routing_setting;
 mod serve;
 mod tls;
 mod upgrade;
+mod web_roles;

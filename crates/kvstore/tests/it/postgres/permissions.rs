@@ -162,5 +162,5 @@ fn policy_that_allows_every_row_is_accepted_until_it_changes() {
 fn doctor_warns_about_roles_for_anonymous_users() {
     let database = NarrowDatabase::start("session");
     database.sql("CREATE ROLE anon; GRANT SELECT (key, value) ON kv TO anon");
-    assert_has_check(&database.doctor(0), "rights|warning", "can be read by anon");
+    assert_has_check(&database.doctor(0), "rights|warning", "are open to anon");
 }

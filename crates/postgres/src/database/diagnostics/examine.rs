@@ -14,9 +14,15 @@ use crate::database::{
         classify::describe_error,
         connect::{ConnectError, SchemaError, open_error},
     },
-    schema::{current_version, distribute::is_distributed, has_functions, supported_version},
+    schema::{
+        current_version, distribute::is_distributed, has_functions, supported_version,
+        web_access::WebAccess,
+    },
     statements::{qualifier::SchemaQualifier, row_security::RowAccess},
 };
+
+pub(super) const EXAMINE: &str =
+    concat!(include_str!("../sql/needed_privileges.sql"), include_str!("../sql/examine.sql"));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseFacts {
@@ -54,8 +60,8 @@ pub struct DatabaseFacts {
     pub missing_privileges: Vec<String>,
     /// The causes that hide rows from the role, such as `row-level security on kv`.
     pub hidden_by: Vec<String>,
-    /// The roles for anonymous or web users that can read stored values.
-    pub public_readers: Vec<String>,
+    /// The access that roles for anonymous or web users have to the tables.
+    pub web_access: Option<WebAccess>,
     /// The schema version of the database (0 if it has no tables), or the reason why it could not
     /// be determined.
     pub schema: Result<i32, String>,
@@ -120,7 +126,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
     client.query_typed("SELECT 1", &[]).await?;
 
     let start = Instant::now();
-    let row = client.query_typed_one(include_str!("../sql/examine.sql"), &[]).await?;
+    let row = client.query_typed_one(EXAMINE, &[]).await?;
     let received = Instant::now();
 
     let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
@@ -153,7 +159,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
             RowAccess::Hidden(causes) => causes,
             RowAccess::Unrestricted | RowAccess::AllowedByPolicies => Vec::new(),
         },
-        public_readers: row.try_get("public_readers")?,
+        web_access: WebAccess::find(client, &SchemaQualifier::default()).await?,
         schema,
         schema_supported: supported_version(),
         has_functions: has_functions(client).await.unwrap_or(false),

@@ -4,3 +4,4 @@ pub(super) mod citus_workers;
 pub(super) mod examine;
 pub(super) mod startup;
 pub(super) mod statistics;
+pub(super) mod web_access_monitor;

@@ -7,7 +7,10 @@ use deadpool::managed::PoolError;
 use kvstore_storage::OpenError;
 use tokio_postgres::{Error, error::SqlState};
 
-use super::examine::{examine, grant_statements};
+use super::{
+    examine::{EXAMINE, examine, grant_statements},
+    web_access_monitor::close_or_report,
+};
 use crate::database::{
     config::PostgresConfig,
     errors::{
@@ -31,6 +34,9 @@ pub(crate) async fn connect_and_check(
     match pool.try_get().await {
         Ok(pooled) => {
             check_database(&pooled).await?;
+            if let Err(error) = close_or_report(pooled).await {
+                tracing::debug!(%error, "failed to check the privileges on the tables");
+            }
             Ok(FirstContact::Connected)
         }
         Err(PoolError::Backend(error)) => {
@@ -55,8 +61,7 @@ pub(crate) async fn connect_and_check(
 ///   than it had before.
 async fn check_database(pooled: &PooledConnection) -> Result<(), OpenError> {
     // If this query fails, the database is becoming unavailable, which requests will report.
-    let Ok(row) = pooled.client.query_typed_one(include_str!("../sql/examine.sql"), &[]).await
-    else {
+    let Ok(row) = pooled.client.query_typed_one(EXAMINE, &[]).await else {
         return Ok(());
     };
 

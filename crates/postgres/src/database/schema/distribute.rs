@@ -15,6 +15,7 @@ use tokio_postgres::{Client, Error, types::Type};
 use super::{
     DISABLE_CHANGE_FEED, ensure,
     table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
+    web_access::close_in_transaction,
 };
 use crate::database::{
     config::{MigrationPolicy, PostgresConfig},
@@ -110,6 +111,7 @@ async fn shard_table(client: &Client) -> Result<DistributeOutcome, Error> {
     // A sharded table has no change feed, so drop its triggers first.
     let sql = format!("{SET_VACUUM_LOCK_TIMEOUT}; {DISABLE_CHANGE_FEED}; {DISTRIBUTE}");
     client.batch_execute(&sql).await?;
+    close_in_transaction(client, &SchemaQualifier::default()).await?;
     Ok(DistributeOutcome::Sharded)
 }
 

@@ -7,6 +7,7 @@ pub(super) mod feed_switch;
 mod migration_runner;
 pub(super) mod routing_marker;
 pub(super) mod table_lock;
+pub(super) mod web_access;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use self::{
     change::change_schema,
     migration_runner::{CHANGE_FEED, PUBLICATIONS, newest_version, run_missing},
     routing_marker::MARKER_NAME,
+    web_access::close_in_transaction,
 };
 use super::{
     config::{MigrationPolicy, PostgresConfig},
@@ -116,14 +118,15 @@ async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
 }
 
 async fn run_migrations(client: &Client) -> Result<usize, SchemaError> {
-    let applied = run_missing(client).await?;
-    if has_functions(client).await? {
-        return Ok(applied);
+    let mut applied = run_missing(client).await?;
+    if !has_functions(client).await? {
+        recreate_functions(client).await?;
+        // The repair counts as a migration, so that the caller does not report an unchanged schema.
+        applied = applied.max(1);
     }
 
-    recreate_functions(client).await?;
-    // The repair counts as a migration, so that the caller does not report an unchanged schema.
-    Ok(applied.max(1))
+    close_in_transaction(client, &SchemaQualifier::default()).await?;
+    Ok(applied)
 }
 
 /// A dump of selected tables omits the functions and therefore loses the triggers. This repeats the

@@ -1,3 +1,4 @@
+-- Continues needed_privileges.sql.
 SELECT
     current_setting('server_version') AS server_version,
     current_setting('server_version_num')::bigint AS server_number,
@@ -17,30 +18,7 @@ SELECT
     coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
     (SELECT min(seqrelid::regclass::text) FROM pg_sequence
         WHERE seqcache > 1 AND seqrelid IN (to_regclass('kv_revision'), to_regclass('kv_change_steps'))) AS cached_sequence,
-    -- Supabase and PostgREST serve web requests under these names.
     ARRAY(
-        SELECT reader FROM unnest(ARRAY['public', 'anon', 'authenticated']) AS reader
-        WHERE CASE WHEN reader = 'public' OR reader <> current_user AND to_regrole(reader) IS NOT NULL THEN EXISTS (
-            SELECT FROM pg_class
-            WHERE oid IN (to_regclass('kv'), to_regclass('kv_changes'), to_regclass('kv_requests')) AND NOT relrowsecurity
-                AND has_any_column_privilege(reader, oid, 'SELECT') AND has_schema_privilege(reader, relnamespace, 'USAGE')
-        ) END
-    ) AS public_readers,
-    ARRAY(
-        SELECT needed.privilege || ' on ' || needed.name
-        FROM (VALUES
-            ('kv', 'SELECT'), ('kv', 'INSERT'), ('kv', 'UPDATE'), ('kv', 'DELETE'),
-            ('kv_requests', 'SELECT'), ('kv_requests', 'INSERT'), ('kv_requests', 'UPDATE'), ('kv_requests', 'DELETE'),
-            ('kv_meta', 'SELECT'), ('kv_meta', 'INSERT'), ('kv_meta', 'UPDATE'),
-            ('kv_fence', 'SELECT'), ('kv_fence', 'UPDATE'),
-            ('kv_fence_nodes', 'SELECT'), ('kv_fence_nodes', 'INSERT'), ('kv_fence_nodes', 'UPDATE'), ('kv_fence_nodes', 'DELETE'),
-            ('kv_changes', 'SELECT'), ('kv_changes', 'INSERT'), ('kv_changes', 'DELETE'),
-            ('kv_commits', 'SELECT'), ('kv_commits', 'INSERT'), ('kv_commits', 'DELETE'),
-            ('refinery_schema_history', 'SELECT')
-        ) AS needed (name, privilege)
-        WHERE CASE WHEN to_regclass(needed.name) IS NULL THEN false ELSE NOT has_table_privilege(needed.name, needed.privilege) END
-        UNION ALL
-        SELECT needed.privilege || ' on ' || needed.name
-        FROM (VALUES ('kv_revision', 'USAGE'), ('kv_revision', 'SELECT'), ('kv_revision', 'UPDATE'), ('kv_change_steps', 'USAGE')) AS needed (name, privilege)
-        WHERE CASE WHEN to_regclass(needed.name) IS NULL THEN false ELSE NOT has_sequence_privilege(needed.name, needed.privilege) END
+        SELECT privilege || ' on ' || name FROM needed
+        WHERE NOT CASE WHEN is_sequence THEN has_sequence_privilege(name, privilege) ELSE has_table_privilege(name, privilege) END
     ) AS missing

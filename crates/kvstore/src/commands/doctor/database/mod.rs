@@ -110,13 +110,8 @@ fn diagnose_permissions(facts: &DatabaseFacts) -> Diagnosis {
         return Diagnosis::problem(PERMISSIONS, detail, advice);
     }
 
-    if !facts.public_readers.is_empty() {
-        return Diagnosis::warning(
-            PERMISSIONS,
-            format!("every stored value can be read by {}", facts.public_readers.join(", ")),
-            "revoke their privileges on kvstore's tables, or use a schema that only kvstore's role \
-             may use",
-        );
+    if let Some(access) = &facts.web_access {
+        return Diagnosis::warning(PERMISSIONS, access.problem(), access.advice());
     }
 
     Diagnosis::ok(PERMISSIONS, format!("the role {role} has the required privileges"))
@@ -154,7 +149,7 @@ mod tests {
             may_create: false,
             missing_privileges: Vec::new(),
             hidden_by: Vec::new(),
-            public_readers: Vec::new(),
+            web_access: None,
             schema: Ok(2),
             schema_supported: 2,
             has_functions: true,
