@@ -27,7 +27,9 @@ use crate::database::{
         distribute::has_citus,
         routing_marker::{MARKER_NAME, check_citus, store_routing, stored_routing},
         table_lock::begin_with_schema_lock,
+        web_access::close_in_transaction,
     },
+    statements::qualifier::SchemaQualifier,
 };
 
 /// Citus can create a function and a distributed table in one transaction only over one connection
@@ -98,6 +100,7 @@ async fn switch(client: &Client, routing: Routing) -> Result<bool, SchemaError> 
         copy_old_records(client).await?;
     }
 
+    close_in_transaction(client, &SchemaQualifier::default()).await?;
     client.batch_execute("COMMIT").await?;
     Ok(is_change)
 }

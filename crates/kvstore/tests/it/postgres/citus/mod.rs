@@ -9,6 +9,7 @@ mod moves;
 mod rolling;
 mod routing;
 mod switching;
+mod web_roles;
 mod workers;
 
 use kvstore_testkit::{CitusCluster, PostgresOptions, PostgresServer};
