@@ -142,7 +142,7 @@ impl PostgresStore {
         let trimmer = FeedTrimmer::new(pool, &self.feed, config.changes_kept);
         let statistics = Arc::clone(&self.statistics);
         let monitor = WorkerMonitor(Arc::clone(pool));
-        let web_access = WebAccessMonitor(Arc::clone(pool));
+        let web_access = WebAccessMonitor::new(pool);
         tasks.extend([
             BackgroundTask::spawn(ClockKeeper::new(context).run()),
             BackgroundTask::repeat(pool, every * STATISTICS_INTERVAL_SWEEPS, web_access),

@@ -13,14 +13,26 @@ use crate::database::{
 };
 
 /// Repeats the check, because an operator may grant or revoke privileges at any time.
-pub(crate) struct WebAccessMonitor(pub(crate) Arc<ConnectionPool>);
+pub(crate) struct WebAccessMonitor {
+    pool: Arc<ConnectionPool>,
+    is_first_round: bool,
+}
+
+impl WebAccessMonitor {
+    pub(crate) fn new(pool: &Arc<ConnectionPool>) -> Self {
+        Self { pool: Arc::clone(pool), is_first_round: true }
+    }
+}
 
 impl PeriodicJob for WebAccessMonitor {
     const NAME: &str = "check the privileges on its tables";
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
-        let Self(pool) = self;
-        close_or_report(pool.get().await?).await
+        // Startup has just made this check, and repeating it would open one more connection.
+        if std::mem::take(&mut self.is_first_round) {
+            return Ok(());
+        }
+        close_or_report(self.pool.get().await?).await
     }
 }
 
