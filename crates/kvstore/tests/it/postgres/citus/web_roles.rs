@@ -11,6 +11,7 @@ fn open_tables(deployment: &Deployment) -> String {
 }
 
 #[test]
+#[ignore = "needs Citus"]
 fn shards_are_closed_despite_the_default_privileges_of_the_workers() {
     let citus = CitusCluster::start(2, &options(&[])).expect("a cluster");
     sql(&citus.coordinator, ROLES);
