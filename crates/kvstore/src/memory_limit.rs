@@ -86,7 +86,7 @@ fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
     let (base, files): (_, &[&str]) = if controllers.is_empty() {
         (root.to_owned(), &["memory.max", "memory.high"])
     } else if controllers.split(',').any(|name| name == "memory") {
-        (root.join("memory"), &["memory.limit_in_bytes"])
+        (root.join("memory"), &["memory.limit_in_bytes", "memory.stat"])
     } else {
         return None;
     };
@@ -99,10 +99,14 @@ fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
     paths.filter_map(|path| limit(&path)).min()
 }
 
-/// Reads a limit file. Returns `None` for `max` and for the very large number that cgroup v1 uses
-/// to mean unlimited.
+/// Reads the limit in a file. Returns `None` for `max` and for the very large number that cgroup v1
+/// uses to mean unlimited.
 fn limit(path: &Path) -> Option<u64> {
-    let bytes: u64 = fs::read_to_string(path).ok()?.trim().parse().ok()?;
+    let text = fs::read_to_string(path).ok()?;
+
+    // A container cannot see the cgroups above its own, but `memory.stat` reports their limit.
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    let bytes: u64 = inherited.unwrap_or(&text).trim().parse().ok()?;
     (bytes < CGROUP_V1_UNLIMITED_BYTES).then_some(bytes)
 }
 
@@ -132,6 +136,31 @@ mod tests {
         for (high, expected) in [("max\n", 1_000), ("2000\n", 1_000), ("700\n", 700)] {
             write("system.slice/kv.service/memory.high", high);
             assert_eq!(cgroup_limit(root.path(), "0::/system.slice/kv.service\n"), Some(expected));
+        }
+    }
+
+    #[test]
+    fn v1_limit_of_an_invisible_parent_is_read_from_the_statistics() {
+        let unlimited = "9223372036854771712";
+        for (own, inherited, expected) in [
+            (unlimited, "300", Some(300)),
+            ("500", "300", Some(300)),
+            ("200", "300", Some(200)),
+            ("200", "", Some(200)),
+            (unlimited, unlimited, None),
+        ] {
+            let root = tempfile::TempDir::new().expect("a directory");
+            let dir = root.path().join("memory");
+            let statistics = format!(
+                "cache 7\nhierarchical_memsw_limit 9\nhierarchical_memory_limit {inherited}\nrss 8\n"
+            );
+            fs::create_dir(&dir).expect("a directory");
+            fs::write(dir.join("memory.limit_in_bytes"), own).expect("a file");
+            fs::write(dir.join("memory.stat"), statistics).expect("a file");
+
+            for groups in ["4:memory:/\n", "4:cpu,memory:/pod/box\n0::/\n"] {
+                assert_eq!(cgroup_limit(root.path(), groups), expected, "{own} in {inherited}");
+            }
         }
     }
 }

@@ -116,8 +116,8 @@ pub(crate) struct ServerSettings {
     /// Memory budget for caches, write buffers and requests, in MiB
     ///
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
-    /// has a memory limit below 1 GiB, in `memory.max` or `memory.high`, the default is half of that
-    /// limit.
+    /// or one of its parents has a memory limit below 1 GiB, such as `memory.max` or `memory.high`,
+    /// the default is half of that limit.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
