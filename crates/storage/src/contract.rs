@@ -56,7 +56,8 @@
 //! - C20. Different mutations with the same idempotency key result in `IdempotencyMismatch`. An
 //!   applied batch is recorded even if it changed nothing.
 //! - C21. Idempotency records survive reopening the store, take effect even between two batches of
-//!   the same commit group, and expire after 24 hours on the store clock.
+//!   the same commit group, and expire after 24 hours on the store clock. The limit on their total
+//!   size removes only records that are at least ten minutes old, and rejects no write.
 //!
 //! **Durability and outcomes**
 //! - C22. A write is reported as applied only once it is durable, which means that it survives a

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// The maximum total size of the retained idempotency records. The oldest are removed first.
+/// The total size above which idempotency records are removed, oldest first.
 pub const IDEMPOTENCY_BYTES_MAX: u64 = 1 << 30;
+/// A younger idempotency record is kept regardless of that size, so that a retry is safe this long.
+pub const IDEMPOTENCY_KEPT_SECONDS_MIN: u64 = 10 * 60;
 /// The shortest time between two warnings that idempotency records exceed that size.
 pub const EVICTION_WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 

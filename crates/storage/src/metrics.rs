@@ -160,7 +160,8 @@ fn describe_store_metrics() {
     describe_gauge!(
         "kvstore_idempotency_bytes",
         "Size of the records that the store keeps to recognize retried writes by their \
-         idempotency key. When they reach 1 GiB, the oldest records are evicted."
+         idempotency key. Above 1 GiB, the oldest records are evicted, but none that is younger \
+         than ten minutes."
     );
     describe_counter!(
         "kvstore_idempotency_evictions_total",

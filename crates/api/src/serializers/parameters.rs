@@ -63,7 +63,7 @@ pub(crate) struct RedisHeaders {
 #[into_params(parameter_in = Header)]
 pub(crate) struct IdempotencyHeader {
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -287,7 +287,7 @@ pub(crate) struct WriteHeaders {
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -311,7 +311,7 @@ pub(crate) struct PreferHeader {
 #[into_params(parameter_in = Header)]
 pub(crate) struct BatchHeaders {
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,

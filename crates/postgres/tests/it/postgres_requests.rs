@@ -35,7 +35,7 @@ async fn write_is_replayed(store: &dyn Store, number: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oldest_idempotency_records_are_evicted_over_budget() {
+async fn oldest_idempotency_records_are_evicted_over_budget_unless_they_are_young() {
     let postgres = cluster().await;
     let url = postgres.create_database().expect("a database");
     let database =
@@ -59,11 +59,29 @@ async fn oldest_idempotency_records_are_evicted_over_budget() {
     assert_eq!(count(), RECORDS, "no record is deleted without a sweep");
     store.shutdown().await.expect("a clean shutdown");
 
+    let age_records = |condition: &str| {
+        let sql = format!("UPDATE kv_requests SET stamp = stamp - 601000000 WHERE {condition}");
+        postgres.sql(&database, &sql).expect("older records");
+    };
+    age_records("key < 'request-0010'");
+
     // This budget fits only a few records. Each one uses slightly more than twice the size of its
     // key.
     let store = open(&url, Some(Duration::from_millis(10)), 1_000).await;
     let evicted = async {
         while count() == RECORDS {
+            kvstore_testkit::pause().await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, evicted).await.expect("records are deleted");
+    assert_eq!(count(), RECORDS - 10, "records that are younger than ten minutes are kept");
+    assert!(write_is_replayed(&*store, 10).await, "the oldest of the young records is kept");
+    store.shutdown().await.expect("a clean shutdown");
+
+    age_records("true");
+    let store = open(&url, Some(Duration::from_millis(10)), 1_000).await;
+    let evicted = async {
+        while count() == RECORDS - 10 {
             kvstore_testkit::pause().await;
         }
     };

@@ -12,7 +12,7 @@ use std::{
 
 use kvstore_storage::{
     EngineError,
-    limits::{IDEMPOTENCY_BYTES_MAX, RECLAIM_ITEMS_MAX},
+    limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEPT_SECONDS_MIN, RECLAIM_ITEMS_MAX},
 };
 use kvstore_types::{
     IdempotencyKey, IdempotencyRecord, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS,
@@ -79,8 +79,8 @@ impl IdempotencyEviction {
     }
 
     /// Returns deletions for the records that have expired, and for the oldest records that must go
-    /// to keep their `total_bytes` within `IDEMPOTENCY_BYTES_MAX`. Also returns the number of bytes
-    /// that the deletions free.
+    /// to keep their `total_bytes` within `IDEMPOTENCY_BYTES_MAX`, unless they are younger than
+    /// `IDEMPOTENCY_KEPT_SECONDS_MIN`. Also returns the number of bytes that the deletions free.
     pub(super) fn select(
         &self,
         storage: &impl StorageEngine,
@@ -110,7 +110,8 @@ impl IdempotencyEviction {
                 // The queue is ordered by age, so the scan ends at the first record that may stay.
                 let is_within_limit =
                     total_bytes.saturating_sub(freed_bytes) <= IDEMPOTENCY_BYTES_MAX;
-                let may_stay = is_live(stamp, now) && is_within_limit;
+                let is_young = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS_MIN);
+                let may_stay = is_young || (is_live(stamp, now) && is_within_limit);
                 if may_stay || evictions.len() == RECLAIM_ITEMS_MAX {
                     return Ok(ControlFlow::Break(()));
                 }

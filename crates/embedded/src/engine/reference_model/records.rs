@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_storage::limits::IDEMPOTENCY_BYTES_MAX;
+use kvstore_storage::limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEPT_SECONDS_MIN};
 use kvstore_types::{IdempotencyKey, IdempotencyRecord, Timestamp};
 
 #[derive(Debug)]
@@ -36,17 +36,23 @@ impl IdempotencyRecords {
     }
 
     /// Inserts a record, replacing any record with the same key. Evicts the oldest records while
-    /// the total size exceeds the limit.
+    /// the total size exceeds the limit, but no young ones.
     pub(super) fn insert(&mut self, key: IdempotencyKey, record: IdempotencyRecord) {
         self.remove(&key);
 
+        let now = record.stamp;
         let bytes = (key.as_str().len() + record.encode().len()) as u64;
         self.by_age.insert(record.stamp, (key.clone(), bytes));
         self.by_key.insert(key, record);
         self.bytes += bytes;
 
         while self.bytes > self.bytes_max {
-            let Some((_, (oldest_key, oldest_bytes))) = self.by_age.pop_first() else { break };
+            let Some(oldest) = self.by_age.first_entry() else { break };
+            if now < oldest.key().plus_seconds(IDEMPOTENCY_KEPT_SECONDS_MIN) {
+                break;
+            }
+
+            let (oldest_key, oldest_bytes) = oldest.remove();
             self.by_key.remove(&oldest_key);
             self.bytes -= oldest_bytes;
         }

@@ -34,8 +34,9 @@ fn oldest_records_are_evicted_when_size_limit_is_exceeded() {
         records: IdempotencyRecords::limited_to(bytes_of_one * 2),
         ..MemoryContents::default()
     };
-    for (at, key) in ["first", "secnd", "third"].into_iter().enumerate() {
-        assert!(!is_replay(&apply(&engine, put("a", Some(key)), 10 + at as i64)), "{key} is new");
+    let hour = 3_600_000_000;
+    for (at, key) in [(10, "first"), (11, "secnd"), (hour, "third")] {
+        assert!(!is_replay(&apply(&engine, put("a", Some(key)), at)), "{key} is new");
     }
     assert_eq!(engine.contents.read().records.bytes(), bytes_of_one * 2, "two records fit");
     assert!(

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX};
+use kvstore_storage::{
+    StoreError, early_evictions,
+    limits::{IDEMPOTENCY_KEPT_SECONDS_MIN, RECLAIM_ITEMS_MAX},
+};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::sweeper::Backlog;
@@ -50,11 +53,15 @@ impl IdempotencyPruner {
             return Ok(Backlog::MayRemain);
         }
 
-        let is_over_limit = self.size_cutoff > age_cutoff;
-        let evicted = if is_over_limit { remove_until(pool, self.size_cutoff).await? } else { 0 };
+        // Young records stay even if they exceed the size limit, so that a retry remains safe.
+        let retention_min = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS_MIN));
+        let size_cutoff = self.size_cutoff.min(now.as_micros().saturating_sub(retention_min));
+
+        let is_over_limit = size_cutoff > age_cutoff;
+        let evicted = if is_over_limit { remove_until(pool, size_cutoff).await? } else { 0 };
         early_evictions::count(evicted);
         if evicted > 0 {
-            early_evictions::warn(Timestamp::from_micros(self.size_cutoff), now);
+            early_evictions::warn(Timestamp::from_micros(size_cutoff), now);
         }
 
         Ok(if evicted == REMOVED_MAX { Backlog::MayRemain } else { Backlog::Empty })

@@ -1,4 +1,4 @@
-//! Tests which idempotency records the engine reports as dropped early.
+//! Tests which idempotency records the engine drops early, and how it reports them.
 
 use kvstore_storage::limits::IDEMPOTENCY_BYTES_MAX;
 use kvstore_types::limits::IDEMPOTENCY_KEPT_SECONDS;
@@ -39,7 +39,7 @@ fn sweep(excess_records: u64, age_seconds: u64) -> (usize, String) {
 fn only_records_that_have_not_expired_count_as_dropped_early() {
     let expired = IDEMPOTENCY_KEPT_SECONDS + 1;
     for (excess_records, age_seconds, removed, early) in
-        [(0, 60, 0, 0), (2, 60, 2, 2), (0, expired, 3, 0), (2, expired, 3, 0)]
+        [(0, 601, 0, 0), (2, 601, 2, 2), (0, expired, 3, 0), (2, expired, 3, 0)]
     {
         let case = format!("{excess_records} too many at {age_seconds} s");
         let (found, metrics) = sweep(excess_records, age_seconds);
@@ -47,5 +47,15 @@ fn only_records_that_have_not_expired_count_as_dropped_early() {
         assert_eq!(found, removed, "{case}");
         let line = format!("kvstore_idempotency_evictions_total {early}\n");
         assert!(metrics.contains(&line), "{case}: {metrics}");
+    }
+}
+
+#[test]
+fn size_limit_drops_no_record_that_is_younger_than_ten_minutes() {
+    for excess_records in [1, 3, 1_000_000] {
+        for age_seconds in [0, 60, 599] {
+            let (removed, _) = sweep(excess_records, age_seconds);
+            assert_eq!(removed, 0, "{excess_records} too many at {age_seconds} s");
+        }
     }
 }
