@@ -42,7 +42,7 @@ pub use crate::log::wal::{
 
 // The data directory, disk space, and shared limits.
 pub use crate::{
-    data_dir::{RAFT_DIR, identity::cluster_name, new_id},
+    data_dir::{RAFT_DIR, data_directory::has_served, identity::cluster_name, new_id},
     disk::small_files::write_atomically,
     limits::{CLOSE_MS_MAX, RESTORED_REVISIONS_SKIPPED},
 };

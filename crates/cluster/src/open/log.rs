@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 
 use kvstore_embedded::{
     ChangeFeed, EmbeddedConfig,
-    replication::{OpenLogParams, RAFT_DIR},
+    replication::{OpenLogParams, RAFT_DIR, StoredHighWaterMark, has_served},
 };
 use kvstore_storage::{OpenError, RecordId};
 use kvstore_types::FeedCursor;
@@ -53,13 +53,15 @@ pub(super) fn open_log(
 }
 
 fn check_log_exists(params: &OpenLogParams<'_>, missing_log: MissingLog) -> Result<(), OpenError> {
-    let OpenLogParams { root, applied, is_bootstrap, .. } = *params;
+    let OpenLogParams { root, identity, applied, is_bootstrap } = *params;
 
-    // The first startup creates the log before it writes `CURRENT`, the file that names the
-    // database directory, so the log must exist. Even a node with an empty storage engine may have
-    // voted or acknowledged entries.
-    let is_missing =
-        !is_bootstrap && root.join("CURRENT").exists() && !root.join(RAFT_DIR).exists();
+    // The first startup creates the log and its high-water mark before it writes `CURRENT`, the file
+    // that names the database directory, so both must exist. Even a node with an empty storage
+    // engine may have voted or acknowledged entries.
+    let has_started = root.join("CURRENT").exists() || has_served(root);
+    let dir = root.join(RAFT_DIR);
+    let has_mark = StoredHighWaterMark::read(&dir, identity, &dir).is_ok();
+    let is_missing = !is_bootstrap && has_started && !has_mark;
     let can_use_stored_data = missing_log == MissingLog::UseStoredData && applied.number > 0;
     if is_missing && !can_use_stored_data {
         return Err(log_is_missing(root));
@@ -69,7 +71,7 @@ fn check_log_exists(params: &OpenLogParams<'_>, missing_log: MissingLog) -> Resu
 
 pub(super) fn log_is_missing(root: &Path) -> OpenError {
     OpenError::Incomplete(format!(
-        "the Raft log in {} is missing. Nothing was changed. {LOST_LOG_ADVICE}",
+        "the Raft log in {} is missing or incomplete. Nothing was changed. {LOST_LOG_ADVICE}",
         root.join(RAFT_DIR).display()
     ))
 }

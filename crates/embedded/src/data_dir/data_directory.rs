@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 
 use super::{
     current::{self, CurrentFile},
-    format::{DirectoryOwner, raise_format},
+    format::{DirectoryOwner, is_format_1, raise_format},
     gitignore,
     identity::{
         bootstrap_identity, check_identity, foreign_files, missing_identity_error, new_identity,
@@ -50,7 +50,10 @@ use super::{
     open_errors::unusable,
 };
 use crate::{
-    disk::small_files::{remove_if_exists, write_atomically},
+    disk::{
+        reserve,
+        small_files::{remove_if_exists, write_atomically},
+    },
     log::wal::{RecordId, mark},
 };
 
@@ -76,6 +79,7 @@ pub struct DataDirectory {
     lineage: Lineage,
     current: Mutex<CurrentFile>,
     is_new: bool,
+    had_format_1: bool,
     /// `None` during a restore, which holds the lock itself.
     lock: Option<DirectoryLock>,
 }
@@ -108,13 +112,8 @@ impl DataDirectory {
         let current_file = current::read(root)?;
         let is_new = current_file.is_none();
         let current = current_file.unwrap_or_else(CurrentFile::first);
-        let has_lost_database = was_used && is_new && !root.join(&current.database).exists();
-        if has_lost_database {
-            tracing::warn!(
-                path = %root.display(),
-                "this data directory was used before but contains no database, so the store is \
-                 starting empty. If it held data, stop the server and restore a backup"
-            );
+        if was_used && is_new && owner == DirectoryOwner::Standalone {
+            check_database_not_lost(root, &root.join(&current.database))?;
         }
 
         remove_world_access(root);
@@ -127,6 +126,7 @@ impl DataDirectory {
             lineage: Lineage::parse(&text),
             current: Mutex::new(current),
             is_new,
+            had_format_1: is_format_1(&text),
             lock: Some(lock),
         })
     }
@@ -143,6 +143,7 @@ impl DataDirectory {
             lineage: Lineage::default(),
             current: Mutex::new(CurrentFile::first()),
             is_new: false,
+            had_format_1: false,
             lock: None,
         }
     }
@@ -163,6 +164,11 @@ impl DataDirectory {
     /// still have left files.
     pub const fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    /// Returns whether the directory had format 1 when it was opened.
+    pub(crate) const fn had_format_1(&self) -> bool {
+        self.had_format_1
     }
 
     pub(crate) fn current(&self) -> PathBuf {
@@ -319,6 +325,38 @@ pub(crate) fn check_permissions(root: &Path, purpose: AccessPurpose) -> Result<(
     permissions::check(root, files.into_iter().chain(databases), purpose)
 }
 
+/// Returns whether the directory has certainly held a store, because it has files that are only
+/// created after a startup has succeeded, or because its data came from another store.
+#[must_use]
+pub fn has_served(root: &Path) -> bool {
+    let identity = fs::read_to_string(root.join("IDENTITY")).unwrap_or_default();
+    let has_origin = !Lineage::parse(&identity).origins.is_empty();
+    has_origin || root.join(reserve::FILE).exists() || root.join(reserve::INODES).exists()
+}
+
+fn must_have_database(root: &Path) -> bool {
+    has_served(root) || root.join(mark::FILE).exists()
+}
+
+/// Fails if a directory without `CURRENT` has lost its database, unless the operator accepts that.
+fn check_database_not_lost(root: &Path, database: &Path) -> Result<(), OpenError> {
+    if database.exists() || mark::accepts_loss(root) {
+        return Ok(());
+    }
+    if must_have_database(root) {
+        let detail = format!("the database {} is missing", database.display());
+        return Err(mark::incomplete_directory_error(root, &detail));
+    }
+
+    tracing::warn!(
+        path = %root.display(),
+        "this data directory has an identity but no database, as an interrupted first startup \
+         leaves it, so the store is starting empty. If it held data, stop the server and restore \
+         a backup"
+    );
+    Ok(())
+}
+
 fn create_identity_file(root: &Path, owner: DirectoryOwner) -> io::Result<()> {
     let identity = new_identity(owner)?;
     write_atomically(&root.join("IDENTITY"), &identity.text)
@@ -346,6 +384,9 @@ pub(crate) struct DirectoryView {
     pub(crate) identity: String,
     /// The current database, or `None` if none has ever been opened.
     pub(crate) database: Option<PathBuf>,
+    pub(crate) is_cluster_node: bool,
+    /// See [`bootstrap_record`].
+    pub(crate) bootstrap_record: Option<RecordId>,
     /// Keeps other processes out of the directory.
     pub(crate) _lock: Option<DirectoryLock>,
 }
@@ -369,6 +410,16 @@ pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
 
     let lock = check_unlocked(root)?;
     let identity = check_identity(root, &text, None)?;
-    let database = current::read(root)?.map(|current| root.join(current.database));
-    Ok(DirectoryView { identity, database, _lock: lock })
+
+    // A store that has lost only `CURRENT` is still served from its first database.
+    let current =
+        current::read(root)?.or_else(|| must_have_database(root).then(CurrentFile::first));
+    let database = current.map(|current| root.join(current.database));
+    Ok(DirectoryView {
+        identity,
+        database,
+        is_cluster_node: check_identity(root, &text, Some(DirectoryOwner::Cluster)).is_ok(),
+        bootstrap_record: bootstrap_record(&text),
+        _lock: lock,
+    })
 }

@@ -58,6 +58,11 @@ impl DirectoryOwner {
     }
 }
 
+/// Returns whether the text of an identity file has format 1.
+pub(super) fn is_format_1(identity: &str) -> bool {
+    identity.lines().any(|line| line.strip_prefix(FORMAT_LABEL).map(str::trim) == Some("1"))
+}
+
 /// Raises the format number of a directory to the current one, unless it has that number already.
 pub(super) fn raise_format(root: &Path, owner: DirectoryOwner) -> io::Result<()> {
     let path = root.join("IDENTITY");

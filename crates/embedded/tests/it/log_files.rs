@@ -162,8 +162,8 @@ async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     close(store).await;
 }
 
-/// `ACCEPT_LOSS` must be deleted even if a new high-water mark cannot be written, as on a full
-/// disk. Otherwise a later loss would be accepted too.
+/// `ACCEPT_LOSS` must be deleted even if no new file for the high-water mark can be created, as on a
+/// full disk. Otherwise a later loss would be accepted too.
 #[tokio::test]
 async fn accept_loss_applies_once_even_if_high_water_mark_is_unwritable() {
     let (_dir, data) = crashed_store().await;
@@ -197,26 +197,36 @@ async fn corrupt_acknowledged_last_record_fails_startup() {
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was changed");
 }
 
-/// The high-water mark may lag behind the log after a power loss, and may be missing after a manual
-/// copy.
+/// The high-water mark may lag behind the log after a power loss.
 #[tokio::test]
-async fn old_or_missing_high_water_mark_does_not_prevent_startup() {
-    for missing in [true, false] {
-        let (_dir, data) = crashed_store().await;
-        let mark = data.join("MARK");
-        let old_mark = fs::read(&mark).expect("a high-water mark");
-        close(open(&data).expect("the store should open")).await;
-        let store = open(&data).expect("the store should open");
-        put(&store, "later").await;
-        close(store).await;
-        if missing { fs::remove_file(&mark) } else { fs::write(&mark, &old_mark) }
-            .expect("the high-water mark should be reverted or deleted");
-        let store = open(&data)
-            .expect("the store should open although the log is ahead of the high-water mark");
-        assert!(contains_key(&store, WRITES - 1).await);
-        close(store).await;
-        assert!(mark.exists(), "no new high-water mark was created");
-    }
+async fn old_high_water_mark_does_not_prevent_startup() {
+    let (_dir, data) = crashed_store().await;
+    let mark = data.join("MARK");
+    let old_mark = fs::read(&mark).expect("a high-water mark");
+    close(open(&data).expect("the store should open")).await;
+    let store = open(&data).expect("the store should open");
+    put(&store, "later").await;
+    close(store).await;
+
+    fs::write(&mark, &old_mark).expect("the high-water mark should be reverted");
+    let store = open(&data)
+        .expect("the store should open although the log is ahead of the high-water mark");
+    assert!(contains_key(&store, WRITES - 1).await);
+    close(store).await;
+}
+
+#[tokio::test]
+async fn high_water_mark_is_maintained_even_if_it_cannot_be_replaced() {
+    let (dir, data) = crashed_store().await;
+    fs::create_dir(data.join("MARK.new")).expect("a directory that blocks the new high-water mark");
+    let store = open(&data).expect("the store should open");
+    put(&store, "later").await;
+    let copy = dir.path().join("copy");
+    copy_dir(&data, &copy).expect("copied");
+    close(store).await;
+
+    fs::remove_file(logs(&copy).iter().max().expect("a log")).expect("lost");
+    startup_error(&copy, "the newest log file is missing");
 }
 
 /// After a clean shutdown the log is not needed, so its files may be deleted.

@@ -19,6 +19,8 @@ const NO_CACHE_BYTES: u64 = 0;
 /// entry.
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
     verify_and_find_end(dir, identity)?;
+    // A node that has started has a high-water mark, even if its log is empty.
+    StoredHighWaterMark::read(dir, identity, dir).map_err(corrupt)?;
 
     let files = LogFiles::new(LogReader::new(dir, identity));
     let contents = LogContents::read(&files, None, NO_CACHE_BYTES)?;

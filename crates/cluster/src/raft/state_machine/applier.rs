@@ -155,6 +155,13 @@ impl Applier {
 
         self.replica.apply_next(id, &noop)?;
         self.feed.publish(id, &noop, LogOffset::default());
+
+        // While the stored data ends where a cluster was bootstrapped from it, startup expects no
+        // Raft log and would not notice its loss. Such a cluster's membership has no log entry.
+        let is_bootstrapped = self.membership.lock().log_id().is_none();
+        if is_bootstrapped {
+            self.replica.flush()?;
+        }
         Ok(())
     }
 

@@ -31,7 +31,7 @@ pub(crate) mod read_only;
 mod reads;
 mod replica;
 mod restore;
-mod startup;
+pub(crate) mod startup;
 #[cfg(test)]
 mod tests;
 mod verify;

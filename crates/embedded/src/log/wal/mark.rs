@@ -59,8 +59,9 @@ impl HighWaterMark {
         let contents = format_contents(&prefix, end, &mut buffer)?;
 
         // Sync the first version, so that a later power loss can leave an outdated mark but never a
-        // partial one.
-        write_atomically(&path, std::str::from_utf8(contents).map_err(io::Error::other)?)?;
+        // partial one. Overwriting the previous mark works even on a full disk.
+        let text = std::str::from_utf8(contents).map_err(io::Error::other)?;
+        write_atomically(&path, text).or_else(|_| overwrite(&path, contents))?;
 
         Ok(Self {
             file: OpenOptions::new().write(true).open(path)?,
@@ -81,6 +82,23 @@ impl HighWaterMark {
             log_write_failure(&error);
         }
     }
+}
+
+fn overwrite(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    file.write_all_at(contents, 0)?;
+    file.set_len(contents.len() as u64)?;
+    file.sync_all()?;
+
+    // If this fails, the next mark replaces the file.
+    let _ = fs::remove_file(path.with_extension("new"));
+    Ok(())
+}
+
+/// Returns whether an attempt to create the missing high-water mark has left its temporary file.
+pub(crate) fn has_failed_creation(root: &Path) -> bool {
+    let path = root.join(FILE);
+    !path.exists() && path.with_extension("new").exists()
 }
 
 /// Logs a failure to write the high-water mark. This is not fatal, because the store can run
@@ -193,6 +211,17 @@ pub(crate) fn missing_writes_error(root: &Path, database: &Path, detail: &str) -
     ))
 }
 
+/// Returns the startup error for a data directory that may lack acknowledged writes, because of the
+/// missing file that `detail` describes.
+pub(crate) fn incomplete_directory_error(root: &Path, detail: &str) -> OpenError {
+    OpenError::Incomplete(format!(
+        "{detail}, so acknowledged writes may be missing. If the data directory was copied, copy \
+         it again. Otherwise, restore a backup. To start with the remaining data, create the empty \
+         file {} and restart",
+        root.join(ACCEPT_LOSS_FILE).display()
+    ))
+}
+
 /// Returns the text before the final checksum line, or `None` if the checksum is missing or wrong.
 pub(crate) fn checksummed_text(text: &str) -> Option<&str> {
     let (covered, sum) = text.rsplit_once("sum ")?;
@@ -220,11 +249,9 @@ pub(crate) fn accepts_loss(root: &Path) -> bool {
     root.join(ACCEPT_LOSS_FILE).exists()
 }
 
-/// Deletes the `ACCEPT_LOSS` file and the old high-water mark. The old mark is ahead of the data,
-/// so it would block the next startup if a new one could not be written.
+/// Deletes the `ACCEPT_LOSS` file.
 pub(crate) fn clear_accepted_loss(root: &Path) -> io::Result<()> {
-    remove_if_exists(&root.join(ACCEPT_LOSS_FILE))?;
-    remove_if_exists(&root.join(FILE))
+    remove_if_exists(&root.join(ACCEPT_LOSS_FILE))
 }
 
 #[cfg(test)]

@@ -108,6 +108,24 @@ impl WalRecovery {
         self.corruption.as_ref()
     }
 
+    /// Returns whether the log is intact and has a segment with a complete header.
+    pub(crate) fn has_segment(&self) -> bool {
+        self.created_segments().next().is_some()
+    }
+
+    /// Like [`Self::has_segment`], but only for the first segment that the log has ever had.
+    pub(crate) fn has_first_segment(&self) -> bool {
+        self.created_segments().any(|name| name.number == 1)
+    }
+
+    fn created_segments(&self) -> impl Iterator<Item = &SegmentName> {
+        let names = self.segments.iter().map(|segment| &segment.name).chain(&self.unused);
+        names.filter(|name| {
+            let bytes = fs::metadata(&name.path).map_or(0, |file| file.len());
+            self.corruption.is_none() && bytes >= segment::FIRST_RECORD
+        })
+    }
+
     pub(super) const fn next_segment(&self) -> u64 {
         self.next_segment
     }

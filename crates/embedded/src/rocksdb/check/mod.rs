@@ -29,8 +29,11 @@ use super::{
     storage::RocksStorage,
 };
 use crate::{
-    data_dir::{RAFT_DIR, data_directory},
-    engine::durable::read_only::ReadOnlyDatabase,
+    data_dir::{
+        RAFT_DIR,
+        data_directory::{self, DirectoryView},
+    },
+    engine::durable::{read_only::ReadOnlyDatabase, startup::missing_mark::never_had_mark},
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, mark::StoredHighWaterMark},
     tables::{StorageEngine as _, stored_meta::stored_tip},
@@ -66,17 +69,40 @@ pub fn check_embedded(
     }
 
     let high_water_mark = StoredHighWaterMark::read(root, identity, database);
+    let mark = high_water_mark.as_ref().ok();
+    let mut summary =
+        check_database_against_mark(database, identity, mark, CHECK_MEMORY_MB, observer);
+
     // A format 1 database has its own kind of high-water mark, which is checked with its log.
     if let Err(reason) = &high_water_mark
         && !format_1::has_mark(database, identity)
     {
-        observer.note(format!(
+        let description = format!(
             "{reason}, so it can't be told whether acknowledged writes are missing at the end"
-        ));
+        );
+        if has_lost_files(root, &view, database) {
+            summary.findings += 1;
+            observer.finding(CheckFinding { location: "the end".into(), key: None, description });
+        } else {
+            observer.note(description);
+        }
     }
+    Ok(summary)
+}
 
-    let high_water_mark = high_water_mark.as_ref().ok();
-    Ok(check_database_against_mark(database, identity, high_water_mark, CHECK_MEMORY_MB, observer))
+/// Returns whether startup would refuse a directory that has neither a valid high-water mark nor a
+/// Raft log.
+fn has_lost_files(root: &Path, view: &DirectoryView, database: &Path) -> bool {
+    // A database that cannot be read has already been reported.
+    let opened = ReadOnlyDatabase::<RocksStorage>::open(database, &view.identity, CHECK_MEMORY_MB);
+    let Ok(opened) = opened else { return false };
+
+    if view.is_cluster_node {
+        // A bootstrapped cluster creates its log when it first starts.
+        return stored_tip(&opened.storage)
+            .is_ok_and(|tip| Some(tip.record) != view.bootstrap_record);
+    }
+    opened.applied_position().is_ok_and(|reached| !never_had_mark(root, reached, &opened.log))
 }
 
 /// Like [`check_embedded`], but checks a single database, such as a checkpoint, using `memory_mb`

@@ -2,3 +2,4 @@
 
 mod bad_disk;
 mod large_value;
+mod missing_files;

@@ -3,6 +3,7 @@
 //!
 //! If the disk is full, startup releases the [`reserve`] and tries once more.
 
+pub(crate) mod missing_mark;
 pub(crate) mod recover;
 mod standalone;
 

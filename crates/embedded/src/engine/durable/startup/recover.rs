@@ -8,6 +8,7 @@ use std::{path::Path, sync::Arc};
 
 use kvstore_storage::{EngineError, OpenError, Position};
 
+use super::missing_mark::never_had_mark;
 use crate::{
     data_dir::open_errors::{file_error, startup_error},
     engine::durable::{
@@ -38,11 +39,12 @@ pub(super) struct RecoveredDatabase<T> {
 
 /// Replays the log into the storage engine. The result must reach the high-water mark, which is a
 /// separate record of the last acknowledged write, unless the operator has accepted data loss. The
-/// log is not truncated or appended to until that check has passed.
+/// log is not truncated or appended to until that check has passed. If there is no valid mark,
+/// `high_water_mark` has the reason.
 pub(super) fn recover<T: StorageEngine>(
     storage: T,
     context: &EngineContext,
-    high_water_mark: Option<&StoredHighWaterMark>,
+    high_water_mark: Result<&StoredHighWaterMark, &str>,
 ) -> Result<RecoveredDatabase<T>, OpenError> {
     let EngineContext { directory, config, .. } = context;
     let path = &directory.current();
@@ -51,8 +53,18 @@ pub(super) fn recover<T: StorageEngine>(
     let log = WalRecovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
         .map_err(|error| log_error(path, &error))?;
     let recovered = position_after_replay(tip, &log).map_err(startup_error)?;
+
+    // Format 1 usually had no mark, and a corrupt database is never converted from that format.
+    let is_unconverted = storage.corruption().is_some() && recovered.record == 0;
+    let high_water_mark = match high_water_mark {
+        Ok(mark) => Ok(Some(mark)),
+        Err(_) if directory.had_format_1() || is_unconverted => Ok(None),
+        Err(_) if never_had_mark(directory.root(), recovered, &log) => Ok(None),
+        Err(reason) => Err(mark::incomplete_directory_error(directory.root(), reason)),
+    };
     if !mark::accepts_loss(directory.root()) {
-        check_no_loss(directory.root(), path, high_water_mark, recovered, &log)
+        high_water_mark
+            .and_then(|mark| check_no_loss(directory.root(), path, mark, recovered, &log))
             .map_err(|error| add_archive_hint(directory.root(), error))?;
     }
 

@@ -6,8 +6,6 @@
 //! large range of revisions whenever writes may have been lost: after a restore, after a truncated
 //! log tail, and after the operator has accepted data loss by creating the file `ACCEPT_LOSS`.
 
-use std::path::Path;
-
 use kvstore_storage::{EngineError, OpenError, Position};
 
 use super::recover::{RecoveredDatabase, recover};
@@ -15,7 +13,7 @@ use crate::{
     data_dir::{
         TokenPolicy,
         data_directory::DataDirectory,
-        open_errors::{startup_error, unusable},
+        open_errors::{file_error, startup_error, unusable},
     },
     engine::durable::database::{DatabaseGeneration, EngineContext},
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
@@ -30,11 +28,11 @@ pub(super) fn start_standalone<T: StorageEngine>(
     let directory = &context.directory;
     let root = directory.root();
     let path = directory.current();
-    let high_water_mark = read_high_water_mark(directory, &path);
+    let high_water_mark = StoredHighWaterMark::read(root, directory.identity(), &path);
     let accepts_loss = mark::accepts_loss(root);
 
     let RecoveredDatabase { database, log, was_truncated } =
-        recover(storage, context, high_water_mark.as_ref())?;
+        recover(storage, context, high_water_mark.as_ref().map_err(String::as_str))?;
 
     // A corrupt store is read-only, so skip the remaining steps, which modify the data directory.
     if database.storage().corruption().is_some() {
@@ -46,8 +44,21 @@ pub(super) fn start_standalone<T: StorageEngine>(
     directory.mark_opened().map_err(|error| unusable(root, &error))?;
 
     let applied = database.applied.position_with_record();
+    let lost_until = match &high_water_mark {
+        Ok(mark) => report_lost_writes(mark, applied),
+        Err(reason) if accepts_loss => {
+            tracing::error!(
+                reason,
+                last_revision = applied.position.revision.0,
+                "acknowledged writes may be missing; starting because data loss was accepted"
+            );
+            None
+        }
+        Err(_) => None,
+    };
+
     let losses = PossibleLosses {
-        lost_until: high_water_mark.and_then(|mark| report_lost_writes(&mark, applied)),
+        lost_until,
         accepts_loss,
         is_newly_restored: is_newly_restored(directory, applied),
         was_truncated,
@@ -60,17 +71,18 @@ pub(super) fn start_standalone<T: StorageEngine>(
         database.delete_access_document().map_err(startup_error)?;
     }
 
+    let acknowledged = database.applied.position_with_record();
+    match HighWaterMark::create(root, directory.identity(), &path, acknowledged) {
+        Ok(mark) => log.set_high_water_mark(mark),
+        // The next startup accepts the previous mark, although it is outdated.
+        Err(error) if high_water_mark.is_ok() && !accepts_loss => mark::log_write_failure(&error),
+        Err(error) => return Err(file_error(root.join(mark::FILE).display(), &error)),
+    }
+
     if accepts_loss {
         // The operator's acceptance of data loss is valid for one startup only, so delete the
         // `ACCEPT_LOSS` file before serving requests.
         mark::clear_accepted_loss(root).map_err(|error| unusable(root, &error))?;
-    }
-
-    // A failure to write the high-water mark does not prevent serving the data.
-    let acknowledged = database.applied.position_with_record();
-    match HighWaterMark::create(root, directory.identity(), &path, acknowledged) {
-        Ok(mark) => log.set_high_water_mark(mark),
-        Err(error) => mark::log_write_failure(&error),
     }
     Ok(database)
 }
@@ -84,24 +96,6 @@ struct PossibleLosses {
     is_newly_restored: bool,
     /// Whether recovery removed an unreadable tail from the log.
     was_truncated: bool,
-}
-
-/// Reads the high-water mark of the database at `path`, and warns if it should have one but does
-/// not.
-fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
-    let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
-
-    // A new directory has no mark yet.
-    if let Err(reason) = &high_water_mark
-        && !directory.is_new()
-    {
-        tracing::warn!(
-            reason,
-            "there is no valid high-water mark, so startup cannot check whether acknowledged \
-             writes are missing"
-        );
-    }
-    high_water_mark.ok()
 }
 
 /// Logs an error if acknowledged writes are missing, and returns the position of the last one.
