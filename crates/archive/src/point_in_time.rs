@@ -62,9 +62,15 @@ impl PointInTime {
     }
 
     /// Returns whether this point is a revision that exceeds the revision of `position` by more
-    /// than `REVISIONS_PER_SYNC_MAX`. Such a jump indicates revisions that a restore has skipped.
+    /// than `REVISIONS_PER_SYNC_MAX`. Such a jump indicates revisions that the store has skipped.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         self.is_revision() && self.distance(position) > REVISIONS_PER_SYNC_MAX
+    }
+
+    /// Returns whether this point is a revision that may belong to the record that ends with `end`.
+    pub(crate) fn is_shortly_before(self, end: Revision) -> bool {
+        let distance = self.distance(Position { revision: end, ..Position::default() });
+        self.is_revision() && (-REVISIONS_PER_SYNC_MAX..=0).contains(&distance)
     }
 }
 

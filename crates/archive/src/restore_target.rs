@@ -37,7 +37,7 @@ pub(crate) async fn find_target<'a>(
         && let Some(PointInTime::Revision(last)) = request.at
     {
         // Select again, with the last revision of the record that contains the wanted one.
-        let end = round_up_to_record_end(target.history, &positions, last);
+        let end = record_end_from(target.history, &positions, last).unwrap_or(last);
         let wanted = RestoreRequest { at: Some(PointInTime::Revision(end)), ..request };
         return search.select(wanted, &mut positions).await;
     }
@@ -106,11 +106,30 @@ impl<'h> TargetSearch<'_, 'h> {
             }
         };
 
-        let is_skipped = self.request.at.is_some_and(|at| at.is_far_after(target.position));
-        if is_skipped && self.unix_time.is_some() {
+        if self.is_mistaken_revision(&target, positions) {
             return Err(self.error(&SelectionError::SkippedRevision));
         }
         Ok(target)
+    }
+
+    /// Returns whether the store has skipped the requested revision, and the user can hardly mean
+    /// `target` either, because the number looks like a Unix time or precedes the first write.
+    fn is_mistaken_revision(
+        &self,
+        target: &RestoreEndRecord<'_>,
+        positions: &LogObjectPositions,
+    ) -> bool {
+        let Some(at @ PointInTime::Revision(revision)) = self.request.at else { return false };
+
+        // Revisions are derived from the time, so those of the record after a jump also look like
+        // Unix times.
+        let next_end = record_end_from(target.history, positions, revision);
+        if next_end.is_some_and(|end| at.is_shortly_before(end)) {
+            return false;
+        }
+
+        let precedes_first_write = target.position.revision == Revision(0);
+        precedes_first_write || (self.unix_time.is_some() && at.is_far_after(target.position))
     }
 
     /// Converts a selection failure to an error that lists the restorable ranges.
@@ -145,18 +164,17 @@ async fn read_positions(
     positions.ok_or_else(|| ArchiveError::corrupt(object, &"one of its records has no position"))
 }
 
-/// Returns the first revision at or after `revision` with which a record is known to end, or
-/// `revision` itself if there is none.
-fn round_up_to_record_end(
+/// Returns the first revision at or after `revision` with which a record is known to end.
+fn record_end_from(
     history: &ArchivedHistory<'_>,
     positions: &LogObjectPositions,
     revision: Revision,
-) -> Revision {
+) -> Option<Revision> {
     let ends = history.objects().flat_map(|object| {
         let downloaded = positions.get(&object.to_string()).into_iter().flatten().copied();
         downloaded.chain([object.lowest(), object.position])
     });
-    ends.map(|end| end.revision).filter(|end| *end >= revision).min().unwrap_or(revision)
+    ends.map(|end| end.revision).filter(|end| *end >= revision).min()
 }
 
 fn describe(failure: &SelectionError<'_>, location: &str, at: Option<PointInTime>) -> String {

@@ -14,8 +14,8 @@
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-use kvstore_embedded::replication::{RESTORED_REVISIONS_SKIPPED, Replica, deliberate_bug};
-use kvstore_storage::{OpenError, RecordId};
+use kvstore_embedded::replication::{Replica, deliberate_bug, unused_revision};
+use kvstore_storage::{Clock as _, OpenError, RecordId, SystemClock};
 use openraft::BasicNode;
 
 use crate::{
@@ -144,8 +144,8 @@ pub(crate) fn convert_to_single_node_cluster(
     // Skip a large range of revisions, because the lost nodes may have issued later revisions that
     // clients still hold.
     if !deliberate_bug::is_enabled("recovers-without-a-skip") {
-        record.position.revision.0 =
-            record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
+        let now = SystemClock::default().now();
+        record.position.revision = unused_revision(record.position.revision, now);
     }
 
     replica.apply_next(record_id, &record).map_err(open_error)?;

@@ -72,13 +72,13 @@ pub(crate) const RECLAIM_PASS_ITEMS_MIN: usize = 1_000;
 /// How many expired entries the sweeper may delete per item written since its previous pass, so
 /// that it keeps up with the write rate.
 pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
-/// The number of revisions that a store skips when it is first opened after a restore, or after the
-/// operator has accepted data loss. Clients may have seen the revisions of the lost writes, so
-/// those revisions must not be reused. This number is more than the original store would use in
-/// half a year at 50,000 batches per second.
-pub const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
-/// A restore from an archive also skips a random number of revisions below this limit.
-pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;
+/// The number of revisions that a new or restored store skips if it cannot derive its next revision
+/// from the time. It also skips a random number of revisions below this one. This number is more
+/// than the original store would use in half a year at 50,000 batches per second.
+pub(crate) const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
+/// The highest revision that is derived from the time, which a correct clock reaches in 2112. It is
+/// half of the range in which JSON numbers are exact.
+pub(crate) const TIME_REVISION_MAX: u64 = 1 << 52;
 /// The number of flushes after which a checkpoint or a restore fails if the last write is still not
 /// durable in the storage engine.
 pub(crate) const FLUSHES_MAX: u32 = 10;

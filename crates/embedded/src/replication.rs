@@ -40,11 +40,12 @@ pub use crate::log::wal::{
     mark::{ACCEPT_LOSS_FILE, AppliedPosition, HighWaterMark, StoredHighWaterMark},
 };
 
-// The data directory, disk space, and shared limits.
+// The data directory, disk space, revisions, and shared limits.
 pub use crate::{
     data_dir::{RAFT_DIR, data_directory::has_served, identity::cluster_name, new_id},
     disk::small_files::write_atomically,
-    limits::{CLOSE_MS_MAX, RESTORED_REVISIONS_SKIPPED},
+    engine::revisions::unused_revision,
+    limits::CLOSE_MS_MAX,
 };
 
 /// The amounts of disk space that the engine reserves.

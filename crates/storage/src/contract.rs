@@ -35,7 +35,9 @@
 //! - C12. The version starts at 1, increases by one with each update, and starts at 1 again after a
 //!   delete.
 //! - C13. All items of a batch share one revision. Revisions are never reused, and they increase
-//!   strictly for each key, even if the key is deleted and recreated.
+//!   strictly for each key, even if the key is deleted and recreated. A store that replaces another
+//!   one does not reuse that store's revisions either, because the first write to a new or restored
+//!   store gets a revision that is derived from the time. Until then, a new store is at revision 0.
 //! - C14. Revisions and timestamps continue to increase after the store is reopened.
 //! - C15. A batch in which every item is either a check or a delete of a missing key is
 //!   `Unchanged`, unless it has an idempotency key.
@@ -78,7 +80,7 @@
 //! **Restoring**
 //! - C27. A restore batch has the outcome that [`kvstore_types::evaluate_restore`] determines. Its
 //!   entries are restored exactly and atomically, and only if the store's last revision is the
-//!   expected one. Revisions and timestamps then continue from the highest restored values. A retry
+//!   expected one. Later revisions and timestamps exceed the highest restored values. A retry
 //!   changes nothing and returns the same outcome, as long as at least one of its entries is still
 //!   stored.
 //!

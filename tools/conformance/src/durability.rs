@@ -286,6 +286,7 @@ async fn shutdown_rejects_writes_as_not_applied(harness: TestStore) -> Result<()
 }
 
 async fn shutdown_under_load_loses_nothing(harness: TestStore) -> Result<(), CaseError> {
+    let first = harness.put("first", "v").await?.revision;
     let writers = tokio::spawn({
         let harness = harness.clone();
         async move {
@@ -294,7 +295,7 @@ async fn shutdown_under_load_loses_nothing(harness: TestStore) -> Result<(), Cas
                 .await
         }
     });
-    while harness.store.applied_revision().0 < 50 {
+    while harness.store.applied_revision().0 < first.0 + 50 {
         kvstore_testkit::pause().await;
     }
     harness.store.shutdown().await?;

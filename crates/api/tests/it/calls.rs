@@ -107,13 +107,14 @@ async fn a_call_has_the_result_of_its_own_request() {
     let large: Vec<u8> = (0..200_001).map(|number| (number % 251) as u8).collect();
     let long_text = json!({ "value": "\"é".repeat(40_000) }).to_string();
     let past_limit = json!({ "value": "x".repeat(300_000) }).to_string();
+    let first_etag = format!("\"{}\"", crate::support::FIRST_REVISION);
     let cases: &[(&str, Headers, &[u8], u16)] = &[
         ("PUT kv/a/", &[JSON], br#"{ "value": {"n" : 1.50}, "ttl": 60 }"#, 201),
         ("PUT kv/a/", &[JSON, ("If-None-Match", "*")], br#"{"value":1}"#, 412),
         ("GET kv/a/", &[], b"", 200),
         ("GET kv/a/?raw=true", &[], b"", 200),
         ("GET kv/a/?raw=true", &[("Range", "bytes=0-2")], b"", 206),
-        ("GET kv/a/", &[("If-None-Match", "\"1\"")], b"", 304),
+        ("GET kv/a/", &[("If-None-Match", &first_etag)], b"", 304),
         ("HEAD kv/a/", &[], b"", 200),
         ("HEAD kv/none/", &[], b"", 404),
         ("PATCH kv/a/", &[JSON, ("Prefer", "return=minimal")], br#"{"merge":{"m":2}}"#, 200),

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{ApiTestServer, request};
+use crate::support::{ApiTestServer, FIRST_REVISION, request};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const BATCH: &str = "/kv-store/v1/kv/batch/";
@@ -77,7 +77,7 @@ async fn metadata_is_neither_stored_nor_a_precondition() {
         "created_at": "2001-01-01T05:30:00+05:30", "updated_at": "2001-01-01T00:00:00Z",
     });
     let created = server.put_json(A, &stale.to_string()).await.json();
-    assert_eq!((&created["version"], &created["revision"]), (&json!(1), &json!(1)));
+    assert_eq!((&created["version"], &created["revision"]), (&json!(1), &json!(FIRST_REVISION)));
     assert_eq!(created["created_at"], "2026-11-22T21:00:00.000000Z");
     let headers = [("Content-Type", "application/json"), ("If-Match", "\"99\"")];
     assert_eq!(server.call("PUT", A, &headers, stale.to_string().as_bytes()).await.status, 412);

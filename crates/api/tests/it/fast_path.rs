@@ -61,9 +61,9 @@ fn common_header() -> impl Strategy<Value = String> {
         "User-Agent: curl/7.88.1",
         "Connection: keep-alive",
         "Authorization: Bearer x",
-        "If-None-Match: \"1\"",
+        "If-None-Match: \"FIRST\"",
         "If-None-Match: *",
-        "If-Match: \"1\"",
+        "If-Match: \"FIRST\"",
         "If-Match: \"x",
         "If-Modified-Since: Sun, 22 Nov 2026 21:00:00 GMT",
         "Idempotency-Key: 1",
@@ -74,7 +74,8 @@ fn common_header() -> impl Strategy<Value = String> {
         "Sec-Fetch-Site: cross-site",
         "Content-Encoding: gzip",
     ];
-    select(known).prop_map(|field| format!("{field}\r\n"))
+    let first = crate::support::FIRST_REVISION.to_string();
+    select(known).prop_map(move |field| format!("{}\r\n", field.replace("FIRST", &first)))
 }
 
 /// Generates headers that are known to cause disagreement about where a message ends.

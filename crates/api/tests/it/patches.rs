@@ -278,7 +278,8 @@ async fn minimal_response_omits_the_value() {
 async fn response_headers_name_the_key_and_its_revision() {
     let server = ApiTestServer::start().await;
     let patched = patch(&server, &[JSON], r#"{"increment": 1}"#).await;
-    for (name, value) in [("kv-key", "a"), ("etag", "\"1\""), ("cache-control", "no-cache")] {
+    let etag = format!("\"{}\"", patched.json()["revision"]);
+    for (name, value) in [("kv-key", "a"), ("etag", &etag), ("cache-control", "no-cache")] {
         assert_eq!(patched.header(name), Some(value), "{name}");
     }
 }

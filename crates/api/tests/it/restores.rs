@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::ApiTestServer;
+use crate::support::{ApiTestServer, FIRST_REVISION};
 
 const RESTORE: &str = "/kv-store/v1/restore/";
 
@@ -39,7 +39,11 @@ async fn restore_preserves_values_and_metadata() {
     let more = server.post_json(RESTORE, &body(9, &[entry("c", 8)])).await;
     assert_eq!(more.json(), json!({"count": 1, "applied_revision": 9}), "{}", more.text());
     let written = server.put("/kv-store/v1/kv/a/", "x").await.json();
-    assert_eq!((&written["version"], &written["revision"]), (&json!(4), &json!(10)), "{written}");
+    assert_eq!(
+        (&written["version"], &written["revision"]),
+        (&json!(4), &json!(FIRST_REVISION)),
+        "{written}"
+    );
 }
 
 #[tokio::test]
@@ -50,10 +54,14 @@ async fn restore_is_rejected_after_another_write() {
     let response = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
     let problem = response.problem(412, "precondition-failed");
     assert!(
-        problem["detail"].as_str().unwrap().contains("last applied revision is 1 instead of 0"),
+        problem["detail"]
+            .as_str()
+            .unwrap()
+            .contains(&format!("last applied revision is {FIRST_REVISION} instead of 0")),
         "{problem}"
     );
-    let response = server.post_json(RESTORE, &body(1, &[entry("b", 7), entry("a", 8)])).await;
+    let response =
+        server.post_json(RESTORE, &body(FIRST_REVISION, &[entry("b", 7), entry("a", 8)])).await;
     response.problem(412, "precondition-failed");
     assert_eq!(response.pointers(), ["/items/1/key"]);
     assert_eq!(server.list_all().await, before);

@@ -30,6 +30,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// 2026-11-22T21:00:00Z.
 pub(crate) const START: Timestamp = Timestamp::from_micros(1_795_381_200_000_000);
+/// The revision of the first write at that time.
+pub(crate) const FIRST_REVISION: u64 = START.as_micros().cast_unsigned();
 
 /// The configuration of a test server.
 pub(crate) struct ApiTestConfig {

@@ -33,7 +33,9 @@ function useHealth() {
       const found = await api.health().catch(() => null);
       if (found?.storage) {
         const now = { at: performance.now(), revision: found.storage.applied_revision };
-        const rate = before && now.revision >= before.revision ? ((now.revision - before.revision) * 1000) / (now.at - before.at) : null;
+        const growth = before ? ((now.revision - before.revision) * 1000) / (now.at - before.at) : -1;
+        // No store applies a million writes per second, so the revisions have jumped ahead.
+        const rate = growth >= 0 && growth < 1e6 ? growth : null;
         before = now;
         show({ ...found, rate });
       }

@@ -149,6 +149,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
         .start_with(&EmbeddedConfig { archive_retention_bytes: Some(0), ..harness.config("data") })
         .await;
     node.put("before", "v").await;
+    let last_archived = format!("(revision {})", node.store.applied_revision());
     node.wait_until_archived().await;
     harness.clock.advance(Duration::from_secs(10));
     let (before, time_before) = (node.state().await, harness.clock.now());
@@ -190,7 +191,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
         .await
         .expect_err("the newest writes cannot be restored");
     assert!(
-        matches!(&error, ArchiveError::Incomplete(text) if text.contains("has a gap") && text.contains("(revision 1)")),
+        matches!(&error, ArchiveError::Incomplete(text) if text.contains("has a gap") && text.contains(&last_archived)),
         "{error}"
     );
 

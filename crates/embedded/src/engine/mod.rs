@@ -21,6 +21,7 @@ pub(crate) mod durable;
 mod prefetched;
 pub(crate) mod reference_model;
 pub(crate) mod replica;
+pub(crate) mod revisions;
 
 use std::{
     path::{Path, PathBuf},

@@ -17,7 +17,6 @@ use std::{
 use kvstore_storage::{
     BackupError, LogRecord, OpenError, RestorePoint, RestoreSink, permissions::chown_to_dir_owner,
 };
-use kvstore_types::Revision;
 
 use super::{
     archive_replay::ArchiveReplay,
@@ -34,7 +33,6 @@ use crate::{
         Engine as _,
         durable::{DurableEngine, read_only},
     },
-    limits::RESTORED_REVISIONS_RANDOM_MAX,
     log::wal::mark::AppliedPosition,
     restore::deletion_filter::DeletionFilter,
     rocksdb::RocksStorage,
@@ -90,8 +88,8 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         let access_document = read_only::access_document::<T>(&target.database())?;
 
         let end = AppliedPosition { record: point.record.number, position: point.position };
-        let identity = restored_lineage(point, tokens)
-            .and_then(|lineage| target.finish(&point.store, end, &lineage))
+        let identity = target
+            .finish(&point.store, end, &restored_lineage(point, tokens))
             .map_err(|source| BackupError::Write { path: root.clone(), source })?;
 
         // Opening the store creates files, which must get the right owner even if it fails.
@@ -130,21 +128,14 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
 }
 
 /// Returns the lineage of a store that was restored to `point`.
-fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> io::Result<Lineage> {
-    // The new store continues above the highest revision in the archive. Another store that was
-    // restored from this archive, and ran without archiving, would have continued from the same
-    // revision. Add a random offset, so that the two stores are unlikely to issue the same
-    // revisions.
-    let offset = getrandom::u64().map_err(io::Error::other)? % RESTORED_REVISIONS_RANDOM_MAX;
-    let revision_floor = Revision(point.highest_revision.0.saturating_add(offset));
-
-    Ok(Lineage {
+fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> Lineage {
+    Lineage {
         continued: Some(point.record),
         abandoned: point.abandoned,
-        revision_floor: Some(revision_floor),
+        revision_floor: Some(point.highest_revision),
         tokens,
         ..Lineage::default()
-    })
+    }
 }
 
 /// Opens and closes the restored store, which fails if startup would reject it.

@@ -215,12 +215,14 @@ async fn smaller_write_waits_for_only_one_large_batch() {
             let mut writes = futures_util::future::join_all(writes);
             assert!(futures_util::poll!(&mut writes).is_pending());
             drop(disk);
-            let revisions = writes.await.into_iter().map(|outcome| match outcome {
+            let revision = |outcome| match outcome {
                 Ok(Outcome::Applied(applied)) => applied.revision.0,
                 other => panic!("{other:?}"),
-            });
-            assert_eq!(Vec::from_iter(revisions), [3, 4, 5, 2], "{items} × {bytes} bytes");
-            first.await.expect("no panic").expect("applied");
+            };
+            let outcomes = writes.await;
+            let first = revision(first.await.expect("no panic"));
+            let order = outcomes.into_iter().map(|outcome| revision(outcome) - first);
+            assert_eq!(Vec::from_iter(order), [2, 3, 4, 1], "{items} × {bytes} bytes");
         }
     }
 }

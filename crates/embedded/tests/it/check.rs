@@ -18,6 +18,7 @@ use rocksdb::{ColumnFamilyDescriptor, DB, IteratorMode, Options};
 use tempfile::TempDir;
 
 const LARGE: usize = 10_000;
+const FIRST_REVISION: u64 = START.as_micros().cast_unsigned();
 
 #[derive(Default)]
 struct RecordingObserver {
@@ -145,7 +146,7 @@ async fn intact_store_has_no_findings() {
     // with their queue entries, and one position.
     assert_eq!(
         (checked.items, checked.position.map(|position| position.revision)),
-        (16, Some(Revision(4)))
+        (16, Some(Revision(FIRST_REVISION + 3)))
     );
     assert!(
         checked.bytes > 3 * LARGE as u64 && observer.last.items == checked.items,
@@ -176,7 +177,12 @@ const CASES: &[CorruptionCase] = &[
     (|db| set(db, "default", "alien", [9, 0, 1]), "default", b"alien", "format 9"),
     (|db| set(db, "default", "\u{1b}[2J", [1]), "default", b"\x1b[2J", "is truncated"),
     (|db| set(db, "default", [0xff], record(1, 1, START)), "default", b"\xff", "UTF-8"),
-    (|db| set(db, "default", "late", record(1, 99, START)), "default", b"late", "revision 99"),
+    (
+        |db| set(db, "default", "late", record(1, FIRST_REVISION + 99, START)),
+        "default",
+        b"late",
+        "revision 1795000000000099",
+    ),
     (|db| set(db, "default", "never", record(0, 1, START)), "default", b"never", "version 0"),
     (
         |db| set(db, "default", "future", record(1, 1, START.plus_seconds(1_000_000))),
@@ -188,7 +194,7 @@ const CASES: &[CorruptionCase] = &[
         |db| remove(db, "values", find_key(db, "values", |key| key.starts_with(b"large\0"))),
         "default",
         b"large",
-        "revision 3, is missing",
+        "revision 1795000000000002, is missing",
     ),
     (
         |db| set(db, "values", find_key(db, "values", |key| key.starts_with(b"large\0")), [9; 5]),
@@ -415,7 +421,9 @@ async fn missing_acknowledged_writes_are_reported() {
     let (_, observer) = check(&data);
     let [finding] = &observer.findings[..] else { panic!("{:?}", observer.findings) };
     assert!(
-        finding.description.contains("acknowledged writes are missing: writes up to revision 1 "),
+        finding
+            .description
+            .contains(&format!("are missing: writes up to revision {FIRST_REVISION} ")),
         "{finding:?}"
     );
 }

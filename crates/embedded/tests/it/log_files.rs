@@ -17,6 +17,7 @@ use kvstore_types::{Consistency, Item, Key, Mutation, Projection, Revision, Writ
 use tempfile::TempDir;
 
 const WRITES: usize = 20;
+const LAST_REVISION: Revision = Revision(START.as_micros().cast_unsigned() + WRITES as u64 - 1);
 
 fn open(dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
     open_embedded(&config(dir, None), Arc::new(ManualClock::at(START)))
@@ -90,7 +91,8 @@ async fn deleted_or_emptied_log_is_detected() {
         for _ in 0..2 {
             let reason = startup_error(&data, if emptied { "emptied" } else { "deleted" });
             assert!(
-                reason.contains("up to revision 20") && reason.contains("ends at revision 0"),
+                reason.contains(&format!("up to revision {LAST_REVISION} "))
+                    && reason.contains("ends at revision 0"),
                 "{reason}"
             );
             assert!(reason.contains(&data.join("ACCEPT_LOSS").display().to_string()), "{reason}");
@@ -113,7 +115,7 @@ async fn accept_loss_applies_once_and_revisions_are_not_reused() {
     let store = open(&data).expect("the loss was accepted");
     assert!(!contains_key(&store, 0).await, "the log was lost");
     assert!(
-        store.applied_revision() > Revision(20),
+        store.applied_revision() > LAST_REVISION,
         "revisions continue at {}",
         store.applied_revision()
     );
@@ -155,7 +157,7 @@ async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
     assert!(
-        store.applied_revision() > Revision(WRITES as u64),
+        store.applied_revision() > LAST_REVISION,
         "revisions continue at {}",
         store.applied_revision()
     );
@@ -190,7 +192,7 @@ async fn corrupt_acknowledged_last_record_fails_startup() {
     fs::write(&log, &bytes).expect("writable");
     let reason = startup_error(&data, "a flipped bit");
     assert!(
-        reason.contains("up to revision 20")
+        reason.contains(&format!("up to revision {LAST_REVISION} "))
             && reason.contains(&format!("{} from offset", log.display())),
         "{reason}"
     );

@@ -5,20 +5,27 @@
 //! of a single table. The first write that finds a revision higher than the one it allocated
 //! advances the sequence past that revision and allocates again.
 //!
-//! **The database was rolled back.** This happens after restoring a dump or a disk snapshot, or
-//! after a failover to a standby that lacked the latest writes. Clients may still hold the lost
-//! revisions as ETags, so those revisions must not be reused for other writes. A rollback cannot be
-//! distinguished from a restart. The first node that writes to each server incarnation therefore
-//! advances the sequence, and records this in `kv_meta` for the other nodes. The sequence jumps to
-//! the number of microseconds since the Unix epoch. No store allocates a million revisions per
-//! second, so this exceeds every earlier revision, however many were lost.
+//! **The database was rolled back or replaced.** This happens after restoring a dump or a disk
+//! snapshot, after a failover to a standby that lacked the latest writes, and if the tables are
+//! dropped and created again. Clients may still hold the lost revisions as ETags, so those revisions
+//! must not be reused for other writes. A rollback cannot be distinguished from a restart. Each node
+//! therefore advances the sequence before its first write to each server incarnation. The sequence
+//! jumps to the number of microseconds since the Unix epoch. No store allocates a million revisions
+//! per second, so this exceeds every earlier revision, however many were lost. If the clock is
+//! evidently wrong, only the first of these nodes skips revisions, which it records in `kv_meta`.
 //!
-//! If a write has allocated its revisions from a [`RevisionSource`] that this node has not
-//! verified, it calls `RevisionSequence::advance` and starts over.
+//! Only an ordinary write causes a jump, so a new store stays at revision 0, and an import with
+//! metadata sets the sequence to the highest imported revision.
+//!
+//! If a write has allocated its revisions from a [`RevisionSource`] that this node had not verified
+//! by then, it calls `RevisionSequence::advance` and starts over.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use kvstore_storage::{StoreError, metrics};
@@ -42,7 +49,7 @@ const ALLOCATED_REVISIONS: usize = 4;
 
 /// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
 /// the sequence. The OID changes when a dump is restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct RevisionSource {
     server: u64,
     sequence: u64,
@@ -65,8 +72,8 @@ pub(super) struct RevisionSequence {
     applied: AtomicU64,
     /// The last revision that any node had allocated when this node last checked.
     last_allocated: AtomicU64,
-    /// The sources that have been verified never to reissue a revision.
-    sources: Mutex<Vec<RevisionSource>>,
+    /// The verified sources, each with the revision above which it never reissues one.
+    sources: Mutex<HashMap<RevisionSource, Revision>>,
 }
 
 impl RevisionSequence {
@@ -105,10 +112,26 @@ impl RevisionSequence {
         Ok(revision)
     }
 
-    /// Returns whether this node has verified that revisions from `source` have not been issued
-    /// before.
-    pub(super) fn is_verified_source(&self, source: RevisionSource) -> bool {
-        self.sources.lock().contains(&source)
+    /// Returns whether this node has verified that `revision` from `source` was not issued before.
+    /// A concurrent write may have verified the source only after `revision` was allocated.
+    pub(super) fn is_verified(&self, source: RevisionSource, revision: Revision) -> bool {
+        self.sources.lock().get(&source).is_some_and(|verified_above| revision > *verified_above)
+    }
+
+    /// Makes the next write verify its source again.
+    pub(super) fn forget_sources(&self) {
+        self.sources.lock().clear();
+    }
+
+    /// Advances a sequence that was never used although the store has entries, as after a COPY.
+    /// The store's latest revision would otherwise be 0 until the first write.
+    pub(super) async fn catch_up_with_entries(&self) -> Result<(), StoreError> {
+        // Read the entries first, because a write allocates its revision before it stores its row.
+        let has_entries = retried!(self.pool, pooled => pooled.has_rows())?;
+        if has_entries && self.sample_last_allocated().await? == 0 {
+            self.advance(Revision(1)).await.map_err(QueryError::into_store_error)?;
+        }
+        Ok(())
     }
 
     /// Advances the sequence beyond `highest` and beyond any revisions that may have been lost,
@@ -117,30 +140,31 @@ impl RevisionSequence {
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
         let result = with_response_timeout(skip_revisions(&pooled, highest)).await;
-        let SkipResponse { skipped_to, clock } = pooled.check_result(result)?;
+        let SkipResponse { has_skipped, last_revision, clock } = pooled.check_result(result)?;
         pooled.mark_finished();
 
-        if let Some(row) = skipped_to {
-            let reached: i64 = rows::column(&row, 0)?;
+        let reached = Revision(rows::number(&last_revision, 0)?);
+        if has_skipped {
             tracing::info!(
-                reached,
-                "skipped revisions to avoid issuing any twice, because the database was \
-                 restarted, restored or copied"
+                reached = reached.0,
+                "skipped revisions to avoid issuing any twice, in case the database was replaced \
+                 or restored"
             );
         }
 
+        // Never raise the bound of a source, or concurrent writes would keep restarting each other.
         let source = RevisionSource::from_row(&clock)?;
         let mut sources = self.sources.lock();
-        if !sources.contains(&source) {
-            sources.push(source);
-        }
+        let verified_above = sources.entry(source).or_insert(reached);
+        *verified_above = reached.min(*verified_above);
         Ok(())
     }
 }
 
 struct SkipResponse {
-    /// The new value of the sequence, if it was advanced.
-    skipped_to: Option<Row>,
+    has_skipped: bool,
+    /// The value of the sequence afterward.
+    last_revision: Row,
     /// The result of `clock.sql`, which identifies the source by the server's start time and the
     /// sequence's object ID.
     clock: Row,
@@ -158,21 +182,15 @@ async fn skip_revisions(
     let changed_rows = connection.execute(&statements.record_incarnation, &[]).await?;
     let is_new_incarnation = changed_rows > 0;
 
-    // A new incarnation needs no jump if the store is unused, which means that its sequence was
-    // never called and that it has no entries. The entries need a separate statement, because they
-    // may be stored on different machines than the sequence.
-    let has_entries = is_new_incarnation && connection.has_rows().await?;
-
-    // The statement returns a row only if it advances the sequence. It does so if the sequence is
-    // not beyond `highest`, or if a used store has a new incarnation.
+    // The statement returns a row only if it advances the sequence.
     let highest = bigint(highest.0);
-    let skipped_to = connection
-        .query_opt(&statements.skip_revisions, &[&highest, &is_new_incarnation, &has_entries])
-        .await?;
+    let skipped_to =
+        connection.query_opt(&statements.skip_revisions, &[&highest, &is_new_incarnation]).await?;
+    let last_revision = connection.query_one(&statements.last_revision, &[]).await?;
     let clock = connection.query_one(&statements.clock, &[]).await?;
 
     connection.client.batch_execute("COMMIT").await?;
-    Ok(SkipResponse { skipped_to, clock })
+    Ok(SkipResponse { has_skipped: skipped_to.is_some(), last_revision, clock })
 }
 
 /// Returns the revisions in a row of `allocate_revisions.sql`, in ascending order. A shard has none.

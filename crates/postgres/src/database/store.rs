@@ -196,10 +196,8 @@ async fn check_sequence_and_clock(
     clock: &PostgresStoreClock,
     revisions: &RevisionSequence,
 ) {
-    // Check the sequence before any write has used it, so that the revisions of a new database
-    // start at 1. Once it has been used, this check cannot rule out a rollback and skips ahead
-    // (`revisions.rs`). If the check fails here, the first write repeats it.
-    if revisions.advance(Revision(0)).await.is_err() {
+    // If this fails, the first write advances the sequence.
+    if revisions.catch_up_with_entries().await.is_err() {
         tracing::debug!("the database does not accept writes yet");
     }
 

@@ -315,6 +315,8 @@ fn write_has_unknown_outcome_if_only_begin_fails() {
         let store =
             open_without_maintenance(&url.replace(&postgres.port().to_string(), &port.to_string()))
                 .await;
+        // A node's first write begins another transaction, which checks the revision sequence.
+        store.write(put("first", "1")).await.expect("the write succeeds");
         let mutation = Mutation::Put { value: "1".into(), ttl: None };
         let item = Item { key: key("spoilt"), mutation, condition: None };
         // A write with an idempotency key uses a transaction.

@@ -1,7 +1,11 @@
 //! Tests revisions when their sequence lags behind the stored entries, or behind revisions that
 //! clients have already received.
 
-use std::{collections::HashSet, process::Command, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashSet},
+    process::Command,
+    sync::Arc,
+};
 
 use kvstore_postgres::{PoolingMode, PostgresConfig, open_postgres};
 use kvstore_storage::Store;
@@ -41,12 +45,15 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
         }
         // Imitate the result of logical replication, which copies entries with various revisions
         // but leaves the sequence unused.
-        let lag = "UPDATE kv SET revision = revision * 1000000; ALTER SEQUENCE kv_revision RESTART";
+        let lag =
+            "UPDATE kv SET revision = revision + 1000000000000; ALTER SEQUENCE kv_revision RESTART";
         postgres.sql(database_name(&url), lag).expect("a lagging sequence");
+        let highest = postgres.sql(database_name(&url), "SELECT max(revision) FROM kv");
+        let highest: u64 = highest.expect("a row").trim().parse().expect("a revision");
         let writes =
             keys.iter().flat_map(|name| nodes.iter().map(move |node| write(&**node, name)));
         let revisions = futures_util::future::join_all(writes).await;
-        assert!(revisions.iter().all(|revision| *revision > 1_000_000), "{revisions:?}");
+        assert!(revisions.iter().all(|revision| *revision > highest), "{revisions:?}");
         assert_eq!(
             revisions.iter().collect::<HashSet<_>>().len(),
             revisions.len(),
@@ -71,13 +78,26 @@ fn revisions_increase_after_copying_only_the_entries_table() {
     });
 }
 
+/// Each of these writes allocates a revision before any of them has checked the sequence.
 #[test]
-fn new_database_starts_at_revision_1_and_additional_nodes_skip_no_revisions() {
+fn concurrent_first_writes_all_exceed_the_revisions_of_an_earlier_database() {
     run(async {
-        let url = cluster().await.create_database().expect("a database");
-        for expected in 1..4 {
-            let node = open(&url).await;
-            assert_eq!(write(&*node, "k").await, expected);
+        let postgres = cluster().await;
+        let mut earlier = write(&*open(&postgres.create_database().expect("one")).await, "k").await;
+
+        for _ in 0..5 {
+            let url = postgres.create_database().expect("a database");
+            let nodes = [open(&url).await, open(&url).await];
+            assert_eq!(nodes[0].latest_revision().await.expect("a revision").0, 0);
+
+            let keys: Vec<_> = (0..40).map(|number| format!("key-{number}")).collect();
+            let writes = keys.iter().zip(nodes.iter().cycle());
+            let writes = writes.map(|(name, node)| write(&**node, name));
+            let revisions = BTreeSet::from_iter(futures_util::future::join_all(writes).await);
+
+            assert_eq!(revisions.len(), keys.len(), "a revision was assigned twice");
+            assert!(revisions.first() > Some(&earlier), "{revisions:?} after {earlier}");
+            earlier = *revisions.last().expect("a revision");
         }
     });
 }

@@ -73,7 +73,7 @@ fn store_that_never_held_an_entry_accepts_a_restore() {
         for _ in 0..3 {
             assert_eq!(write(&*node, [delete_item("missing")]).await, None);
         }
-        let applied = Revision(3);
+        let applied = node.latest_revision().await.expect("the last allocated revision");
         assert_eq!(restore(&*node, Revision(0), "a").await, RestoreOutcome::Restored { applied });
         assert_eq!(
             restore(&*node, Revision(0), "b").await,

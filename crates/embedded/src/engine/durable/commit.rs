@@ -22,7 +22,7 @@ use parking_lot::MutexGuard;
 
 use super::{DurableEngine, database::DatabaseGeneration, idempotency};
 use crate::{
-    engine::{PrefetchedHeaders, PreparedWrite},
+    engine::{PrefetchedHeaders, PreparedWrite, revisions::unused_revision},
     log::{
         applied_state::AppliedState,
         commit_record::{
@@ -66,10 +66,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         group: &[PreparedWrite],
         proposed_stamp: Timestamp,
     ) -> Result<GroupOutcomes, EngineError> {
+        let proposed = self.proposed_position(proposed_stamp)?;
+
         // This is `None` if disk space need not be checked, for example because there is plenty.
         let mut space = self.space_budget(group);
         let GroupEvaluation { outcomes, mut record, decided_at } =
-            evaluate_group(self, group, proposed_stamp, |prepared| {
+            evaluate_group(self, group, proposed, |prepared| {
                 self.log.check_receipts(&prepared.batch)?;
                 match &mut space {
                     Some(space) => space.admit(prepared),
@@ -90,6 +92,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.commit(record)?;
         }
         Ok(outcomes)
+    }
+
+    /// Returns the lowest position that the next batch may get.
+    fn proposed_position(&self, stamp: Timestamp) -> Result<Position, EngineError> {
+        let last = self.applied.position().revision;
+        let revision =
+            if self.awaits_first_write()? { unused_revision(last, stamp) } else { last.next() };
+        Ok(Position { revision, stamp })
     }
 
     /// Adds the receipts of the batches that succeeded to the record of their group. A receipt
@@ -153,6 +163,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // position.
         let before = self.applied.publish(tip, record);
         self.idempotency_eviction.note_applied(record, before.position.stamp);
+        self.first_write.note_applied(record);
     }
 }
 
@@ -212,7 +223,7 @@ struct GroupEvaluation {
 fn evaluate_group<S: AppliedState>(
     state: &S,
     writes: &[PreparedWrite],
-    proposed_stamp: Timestamp,
+    proposed: Position,
     mut admit: impl FnMut(&PreparedWrite) -> Result<(), EngineError>,
 ) -> GroupEvaluation {
     let item_count = writes.iter().map(|prepared| prepared.batch.items().len()).sum();
@@ -221,7 +232,7 @@ fn evaluate_group<S: AppliedState>(
 
     let outcomes: GroupOutcomes = writes
         .iter()
-        .map(|prepared| admit(prepared).and_then(|()| group.add(prepared, proposed_stamp)))
+        .map(|prepared| admit(prepared).and_then(|()| group.add(prepared, proposed)))
         .collect();
     GroupEvaluation { outcomes, record: group.changes.record, decided_at: group.decided_at }
 }
@@ -239,7 +250,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     fn add(
         &mut self,
         prepared: &'a PreparedWrite,
-        proposed_stamp: Timestamp,
+        proposed: Position,
     ) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(prepared)?;
         let idempotency_key = prepared.batch.idempotency().map(|(key, _)| key);
@@ -248,7 +259,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             None => None,
         };
 
-        let position = self.changes.next_position(proposed_stamp);
+        let position = self.changes.next_position(proposed);
         self.decided_at = position.stamp;
         let Evaluation { outcome, changes, record: new_record } = evaluate(
             &prepared.batch,
@@ -381,9 +392,12 @@ impl<'a> GroupChanges<'a> {
     }
 
     /// Returns the position that the next batch gets if it changes anything.
-    fn next_position(&self, proposed_stamp: Timestamp) -> Position {
+    fn next_position(&self, proposed: Position) -> Position {
         let last = self.record.position;
-        Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed_stamp) }
+        Position {
+            revision: last.revision.next().max(proposed.revision),
+            stamp: next_stamp(last.stamp, proposed.stamp),
+        }
     }
 
     /// Adds the changes of the batch with this revision.

@@ -26,6 +26,7 @@ use kvstore_storage::EngineError;
 use super::{
     applied_log::AppliedLog,
     disk_upkeep::DiskUpkeep,
+    first_write::FirstWrite,
     idempotency::IdempotencyEviction,
     reads::cached_storage::CachedStorage,
     write_back::{DirtyData, WhenFull, WriteBackTarget, signal::WriteBackSignal},
@@ -65,6 +66,7 @@ pub(crate) struct DatabaseGeneration<T> {
     pub(super) dirty: DirtyData,
     pub(super) applied: AppliedLog,
     pub(super) idempotency_eviction: IdempotencyEviction,
+    pub(super) first_write: FirstWrite,
     pub(super) disk: DiskUpkeep,
     /// Must be dropped last, so that the storage engine is closed before its files are deleted.
     dir: DatabaseDir,
@@ -93,6 +95,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             dirty: DirtyData::new(tip.record.number, cache_bytes, Arc::clone(&context.signal)),
             applied: AppliedLog::new(tip),
             idempotency_eviction: IdempotencyEviction::default(),
+            first_write: FirstWrite::default(),
             disk: DiskUpkeep::new(path.clone(), log, context),
             dir: DatabaseDir { path, is_obsolete: AtomicBool::new(false) },
         }
@@ -107,6 +110,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return Ok(Some(Bytes::copy_from_slice(value)));
         }
         stored_meta(self.storage(), name)
+    }
+
+    /// Returns whether the next write is the [first ordinary one](super::first_write).
+    pub(super) fn awaits_first_write(&self) -> Result<bool, EngineError> {
+        self.first_write.follows(self.applied.position().revision, |name| self.meta(name))
     }
 
     /// Writes all dirty data to the storage engine.

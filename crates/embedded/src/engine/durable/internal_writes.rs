@@ -1,7 +1,7 @@
 //! The writes that the store makes on its own behalf, at startup or to correct its clock.
 
 use kvstore_storage::{EngineError, Position};
-use kvstore_types::{Key, Revision, Timestamp};
+use kvstore_types::{Key, Timestamp};
 
 use super::{commit::previous_entry, database::DatabaseGeneration};
 use crate::{
@@ -11,13 +11,8 @@ use crate::{
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
-    /// the position of the last write that is known to be lost. Later writes may have been lost
-    /// too, so the counter skips another `revisions` as a margin.
-    pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
-        let before = self.applied.position();
-        let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
-        let position = Position { revision, stamp: before.stamp.max(lost.stamp) };
+    /// Advances the store to `position`, so that the revisions of lost writes are not reused.
+    pub(crate) fn skip_to(&self, position: Position) -> Result<(), EngineError> {
         self.commit(CommitRecord { position, ..self.applied.empty_record() })
     }
 

@@ -24,6 +24,7 @@ mod commit;
 mod database;
 mod delete_expired;
 mod disk_upkeep;
+mod first_write;
 mod idempotency;
 mod internal_writes;
 mod memory_sharing;

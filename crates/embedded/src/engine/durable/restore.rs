@@ -4,9 +4,12 @@
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{RestoreBatch, RestoreOutcome, Timestamp, evaluate_restore};
 
-use crate::log::{
-    applied_state::AppliedState,
-    commit_record::{CommitRecord, KeyChange, NewState},
+use crate::{
+    engine::revisions::IMPORTED_META_KEY,
+    log::{
+        applied_state::AppliedState,
+        commit_record::{CommitRecord, KeyChange, NewState},
+    },
 };
 
 pub(crate) fn restore<S: AppliedState>(
@@ -25,11 +28,17 @@ pub(crate) fn restore<S: AppliedState>(
         before: None,
         after: NewState::Put(item.header, item.value.clone()),
     });
-    let record = CommitRecord {
+    let mut record = CommitRecord {
         position: Position { revision: evaluation.revision, stamp: evaluation.stamp },
         idempotency_bytes: state.idempotency_bytes(),
         keys: puts.collect(),
         ..CommitRecord::default()
     };
+
+    // The source may have issued later revisions, so the next ordinary write must skip them.
+    if !record.is_empty() {
+        let revision = evaluation.revision.0.to_be_bytes().to_vec();
+        record.meta.push((IMPORTED_META_KEY.to_owned(), revision));
+    }
     Ok((evaluation.outcome, record))
 }

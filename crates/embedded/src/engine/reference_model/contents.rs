@@ -5,15 +5,18 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Position, ResponseReservation};
 use kvstore_types::{
-    Change, Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp,
-    Value, WriteBatch, evaluate, next_stamp,
+    Change, Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Revision,
+    Timestamp, Value, WriteBatch, evaluate, next_stamp,
 };
 
 use super::records::IdempotencyRecords;
+use crate::engine::revisions::unused_revision;
 
 #[derive(Debug, Default)]
 pub(super) struct MemoryContents {
     pub(super) position: Position,
+    /// The revision after the latest restore batch, or 0. The write that follows it jumps ahead.
+    pub(super) imported: Revision,
     pub(super) entries: BTreeMap<Key, (Header, Value)>,
     pub(super) records: IdempotencyRecords,
     pub(super) meta: BTreeMap<String, Bytes>,
@@ -29,7 +32,9 @@ impl MemoryContents {
     }
 
     pub(super) fn apply(&mut self, batch: &WriteBatch, proposed_stamp: Timestamp) -> Outcome {
-        let revision = self.position.revision.next();
+        let last = self.position.revision;
+        let is_first = last == self.imported;
+        let revision = if is_first { unused_revision(last, proposed_stamp) } else { last.next() };
         let stamp = next_stamp(self.position.stamp, proposed_stamp);
 
         let current = self.headers(batch);

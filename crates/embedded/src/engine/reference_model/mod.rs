@@ -96,6 +96,9 @@ impl Engine for MemoryEngine {
         let Position { revision, stamp } = contents.position;
         let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed_stamp);
 
+        if !evaluation.entries.is_empty() {
+            contents.imported = evaluation.revision;
+        }
         for item in evaluation.entries {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
         }

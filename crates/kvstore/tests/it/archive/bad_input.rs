@@ -115,7 +115,7 @@ fn empty_server_does_not_start_on_another_stores_archive() {
     fixture.copy("empty", "container");
     assert_contains_all(
         &expect_exit(&fixture.restore("container", &["--if-new"]), 0),
-        &["restored revision 1 "],
+        &[&format!("restored revision {} ", first_revision(&last))],
     );
     expect_exit(&fixture.restore("empty", &[]), 0);
     for data in ["data", "empty"] {
@@ -130,10 +130,11 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     assert_contains_all(&fixture.restore_error(&["--at", "1"], 3), &["contains no archive"]);
     let before = ServerProcess::start(Path::new(&fixture.path("data")), &[]);
     let (early_revision, early_time) = put(&before, "k", "1");
-    put(&before, "k", "2");
+    let from = format!("(revision {}) to ", put(&before, "k", "2").0);
     before.stop();
     let server = fixture.serve("data");
-    put(&server, "k", "3");
+    let to = format!("(revision {})", put(&server, "k", "3").0);
+    let unused_revision = (server.revision("k") + 1).to_string();
     let last = export_entries(&server);
     server.stop();
 
@@ -144,12 +145,12 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     for (arguments, message) in [
         (["--at", &early_time], "before the first snapshot"),
         (["--at", &early_revision], "before the first snapshot"),
-        (["--at", "4"], "after the last revision"),
+        (["--at", &unused_revision], "after the last revision"),
         (["--history", "00000000000000ab"], "no such history"),
     ] {
         assert_contains_all(
             &fixture.restore_error(&arguments, 2),
-            &[message, "Restorable: history ", "(revision 2) to ", "(revision 3)"],
+            &[message, "Restorable: history ", &from, &to],
         );
     }
     assert_contains_all(
@@ -204,7 +205,14 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
     }
 }
 
-/// A restored store skips a large range of revision numbers. If a user later passes a Unix
+/// Returns the revision of the first entry in an export with metadata.
+fn first_revision(exported: &str) -> u64 {
+    let line = exported.lines().next().expect("an entry");
+    let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
+    entry["revision"].as_u64().expect("a revision")
+}
+
+/// A new or restored store skips a large range of revision numbers. If a user later passes a Unix
 /// timestamp to `--at`, it is read as a revision in that range. The command must fail instead of
 /// silently restoring the last revision before the skipped range.
 #[test]
@@ -212,6 +220,7 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("lost");
     put(&server, "k", "1");
+    let first = server.revision("k");
     server.stop();
     expect_exit(&fixture.restore("data", &[]), 0);
     let server = fixture.serve("data");
@@ -228,12 +237,15 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     );
     assert_contains_all(
         &fixture.restore_error(&["--at", &format!("{seconds}000")], 2),
-        &["after the last revision", &advice],
+        &["was skipped", &advice],
     );
+    assert_contains_all(&fixture.restore_error(&["--at", "5000"], 2), &["was skipped"]);
 
-    let output = fixture.restore("skipped", &["--at", "5000"]);
-    assert_contains_all(&expect_exit(&output, 0), &["restored revision 1 "]);
-    assert_contains_all(&text(&output.stderr), &["revision 5000 is not a restorable point"]);
+    let skipped = (first + 5).to_string();
+    let output = fixture.restore("skipped", &["--at", &skipped]);
+    assert_contains_all(&expect_exit(&output, 0), &[&format!("restored revision {first} ")]);
+    let warning = format!("revision {skipped} is not a restorable point");
+    assert_contains_all(&text(&output.stderr), &[&warning]);
     assert!(!text(&fixture.restore("exact", &["--at", &revision]).stderr).contains("warning"));
 }
 
@@ -396,7 +408,7 @@ fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
     put(&before, "k", "in a table");
     before.stop();
     let server = fixture.serve("data");
-    put(&server, "k", "in the first object");
+    let (intact_revision, _) = put(&server, "k", "in the first object");
     wait_until_archived(&server);
     let before_corruption = export_entries(&server);
     put(&server, "k", "in the second object");
@@ -422,9 +434,9 @@ fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
         if object.parent().is_some_and(|parent| parent.ends_with("log")) {
             assert_contains_all(
                 &message,
-                &["Use `--at 2` to restore the state before that object"],
+                &[&format!("Use `--at {intact_revision}` to restore the state before that object")],
             );
-            assert_eq!(fixture.restore_and_export(&["--at", "2"]), before_corruption);
+            assert_eq!(fixture.restore_and_export(&["--at", &intact_revision]), before_corruption);
         }
         fs::write(&object, intact).expect("writable");
     }
@@ -450,15 +462,16 @@ fn objects_deleted_by_lifecycle_rule_are_reported_and_reuploaded() {
     let last = export_entries(&server);
     server.stop();
 
+    let first = (first_revision(&last) - 2).to_string();
     fs::remove_file(&fixture.objects("log")[1]).expect("removable");
     assert_contains_all(
         &fixture.check(4),
-        &["records 2 to 2 are missing from the log", "to 20", "(revision 1)"],
+        &["records 2 to 2 are missing from the log", "to 20", &format!("(revision {first})")],
     );
     assert_contains_all(&fixture.restore_error(&[], 4), &["records 2 to 2 are missing", "--at"]);
     fixture.objects("files").iter().for_each(|file| fs::remove_file(file).expect("removable"));
     assert_contains_all(&fixture.check(4), &["files/", "is missing"]);
-    assert_contains_all(&fixture.restore_error(&["--at", "1"], 4), &["files/", "is missing"]);
+    assert_contains_all(&fixture.restore_error(&["--at", &first], 4), &["files/", "is missing"]);
 
     let server = fixture.serve("data");
     server.wait_for("archive objects are missing");

@@ -16,7 +16,7 @@ use crate::support::{
 fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let fixture = ArchiveFixture::new();
     fixture.serve("data").stop();
-    // The long interval puts revisions 2 to 4 into one log object, so the copy diverges from the
+    // The long interval puts the last three writes into one log object, so the copy diverges from the
     // original in the middle of that object.
     let arguments =
         ["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS];
@@ -25,13 +25,13 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     wait_until_archived(&server);
     put(&server, "k", "2");
     fixture.copy("data", "stale");
-    put(&server, "lost", "3");
-    put(&server, "lost", "4");
+    let (first_lost, _) = put(&server, "lost", "3");
+    let lost = format!("revisions {first_lost} to {}", put(&server, "lost", "4").0);
     let newer = export_entries(&server);
     server.stop();
 
     let server = fixture.serve("stale");
-    let problem = wait_for_problem(&server, "revisions 3 to 4 of history");
+    let problem = wait_for_problem(&server, &format!("{lost} of history"));
     server.wait_for("acknowledged writes that this server does not have");
     eventually("the metric is set", || {
         server.http_get("/metrics").contains("kvstore_archive_problem{kind=\"missing_writes\"} 1\n")
@@ -44,7 +44,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     server.stop();
 
     let server = fixture.serve("stale");
-    let problem = wait_for_problem(&server, "revisions 3 to 4 of history");
+    let problem = wait_for_problem(&server, &format!("{lost} of history"));
     expect_exit(&run_suggested(&problem, "restore", &fixture.path("recovered"), &[]), 0);
     assert_eq!(
         export_entries(&ServerProcess::start(Path::new(&fixture.path("recovered")), &[])),
@@ -52,13 +52,13 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     );
     assert_contains_all(
         &text(&fixture.restore("default", &[]).stderr),
-        &["warning: the restored store does not contain revisions 3 to 4"],
+        &[&format!("warning: the restored store does not contain {lost}")],
     );
     let unconfirmed = run_suggested(&problem, "archive discard", "", &[]);
     expect_exit(&unconfirmed, 2);
     assert_contains_all(
         &text(&unconfirmed.stderr),
-        &["the only one that contains revisions 3 to 4", "--yes"],
+        &[&format!("the only one that contains {lost}"), "--yes"],
     );
     assert_contains_all(
         &expect_exit(&run_suggested(&problem, "archive discard", "", &["--yes"]), 0),
@@ -68,7 +68,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     eventually("the problem clears", || archive_health(&server)["problem"].is_null());
     assert_eq!(fixture.check(0).matches("restorable: ").count(), 1);
     assert_eq!(
-        fixture.restore_and_export(&["--at", "3"]),
+        fixture.restore_and_export(&["--at", &first_lost]),
         served,
         "the records that both histories share must remain restorable after the discard"
     );
@@ -84,14 +84,17 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
     expect_exit(&fixture.restore("never-served", &[]), 0);
     expect_exit(&fixture.restore("never-served", &["--if-new"]), 0);
     let server = fixture.serve("data");
-    put(&server, "k", "2");
+    let (lost, _) = put(&server, "k", "2");
     server.stop();
 
     assert_contains_all(&expect_exit(&fixture.restore("data", &["--if-new"]), 0), &["has a store"]);
     for stale in ["stale", "never-served"] {
         let output = fixture.restore(stale, &["--if-new"]);
         expect_exit(&output, 2);
-        assert_contains_all(&text(&output.stderr), &["is stale", "revisions 2 to 2"]);
+        assert_contains_all(
+            &text(&output.stderr),
+            &["is stale", &format!("revisions {lost} to {lost}")],
+        );
     }
     let mut unavailable =
         kvstore(&["restore", "s3://bucket/path", "--data-dir", &fixture.path("stale"), "--if-new"]);
@@ -114,15 +117,18 @@ fn both_servers_of_an_overlapping_deployment_report_the_writes_that_they_lack() 
     expect_exit(&fixture.restore("new", &["--if-new"]), 0);
     let new = fixture.serve("new");
     assert!(archive_health(&new)["problem"].is_null());
-    put(&old, "order:2", "only on the old server");
-    put(&old, "order:3", "only on the old server");
+    let (first, _) = put(&old, "order:2", "only on the old server");
+    let (last_on_old, _) = put(&old, "order:3", "only on the old server");
     wait_until_archived(&old);
     put(&new, "order:4", "only on the new server");
 
-    wait_for_problem(&old, "writes that this server does not have: revisions 2 to 1");
+    wait_for_problem(
+        &old,
+        &format!("writes that this server does not have: revisions {first} to 1"),
+    );
     let last = export_entries(&old);
     old.stop();
-    let problem = wait_for_problem(&new, "revisions 2 to 3 of history");
+    let problem = wait_for_problem(&new, &format!("revisions {first} to {last_on_old} of history"));
     expect_exit(&run_suggested(&problem, "restore", &fixture.path("recovered"), &[]), 0);
     assert_eq!(
         export_entries(&ServerProcess::start(Path::new(&fixture.path("recovered")), &[])),
@@ -151,13 +157,13 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
     // The stale data lacks only one record. A new cluster writes more records than that at startup,
     // so comparing only the ends of the logs would not reveal the missing write.
     let server = fixture.serve("data");
-    put(&server, "k", "2");
+    let (lost, _) = put(&server, "k", "2");
     server.stop();
     nodes.run_offline("init", 0, 0);
     let leader =
         nodes.spawn(0, &[0, 1, 2], &["--archive", &fixture.location(), "--archive-every", "1"]);
     wait_until_archived(&leader);
-    wait_for_problem(&leader, "revisions 2 to 2 of history");
+    wait_for_problem(&leader, &format!("revisions {lost} to {lost} of history"));
 }
 
 #[test]

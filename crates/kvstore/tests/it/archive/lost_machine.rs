@@ -15,7 +15,7 @@ use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, r
 fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
     let fixture = ArchiveFixture::new();
     let before = ServerProcess::start(Path::new(&fixture.path("data")), &[]);
-    put(&before, "orders/0", "in the snapshot");
+    let (first, _) = put(&before, "orders/0", "in the snapshot");
     assert_eq!(archive_health(&before), Value::Null, "without an archive");
     before.stop();
     let server = fixture.serve("data");
@@ -45,7 +45,7 @@ fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
 
     assert_contains_all(
         &fixture.check(0),
-        &["restorable: history ", "(revision 1) to ", "sound: "],
+        &["restorable: history ", &format!("(revision {first}) to "), "sound: "],
     );
     assert_eq!(fixture.restore_and_export(&[]), last);
     assert_eq!(fixture.restore_and_export(&["--at", &time]), before_mistake);
@@ -88,6 +88,7 @@ fn restore_if_new_restores_only_when_no_store_exists() {
         &["nothing to restore", "has a store"],
     );
     let last = export_entries(&server);
+    let revision = server.revision("k");
     server.stop();
     assert_contains_all(&expect_exit(&fixture.restore("data", &["--if-new"]), 0), &["has a store"]);
     fs::remove_dir_all(fixture.path("data")).expect("removable");
@@ -96,10 +97,15 @@ fn restore_if_new_restores_only_when_no_store_exists() {
         0,
     ))
     .expect("JSON");
-    assert_eq!((&report["restored"], &report["revision"]), (&true.into(), &1.into()), "{report}");
+    assert_eq!(
+        (&report["restored"], &report["revision"]),
+        (&true.into(), &revision.into()),
+        "{report}"
+    );
     let server = fixture.serve("data");
     assert_eq!(export_entries(&server), last);
-    assert!(put(&server, "k", "2").0.len() > 12, "revisions are skipped, as after any restore");
+    put(&server, "k", "2");
+    assert!(server.revision("k") > revision + 1_000, "revisions are skipped, as after any restore");
 }
 
 #[test]

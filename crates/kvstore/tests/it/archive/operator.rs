@@ -74,18 +74,19 @@ fn status_and_the_drill_report_what_can_be_restored() {
     expect_exit(&status(&fixture, &[]), 3);
     let server = fixture.serve("data");
     let (_, time) = put(&server, "k", "1");
+    let revision = server.revision("k");
     server.stop();
 
     assert_contains_all(
         &expect_exit(&status(&fixture, &[]), 0),
-        &["(restored by default)", "1 snapshot,", &format!("to {time} (revision 1)")],
+        &["(restored by default)", "1 snapshot,", &format!("to {time} (revision {revision})")],
     );
     let listed: Value =
         serde_json::from_str(&expect_exit(&status(&fixture, &["-o", "json"]), 0)).expect("JSON");
-    assert_eq!(listed["histories"][0]["restorable"][0]["to_revision"], 1, "{listed}");
+    assert_eq!(listed["histories"][0]["restorable"][0]["to_revision"], revision, "{listed}");
     assert_contains_all(
         &expect_exit(&drill(&fixture, &[]), 0),
-        &[&format!("revision 1; the last write was at {time}"), "seconds ago", "sound: "],
+        &[&format!("revision {revision}; the last write was at {time}"), "seconds ago", "sound: "],
     );
     let drilled: Value =
         serde_json::from_str(&expect_exit(&drill(&fixture, &["-o", "json"]), 0)).expect("JSON");

@@ -2,6 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 
+use kvstore_storage::{Clock as _, SystemClock};
 use serde_json::Value;
 
 use super::{ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put};
@@ -120,9 +121,13 @@ fn two_restores_of_the_same_point_issue_different_revisions() {
         revision.parse::<u64>().expect("a revision")
     };
     assert_ne!(first_revision("unarchived-1", false), first_revision("unarchived-2", false));
-    let (earlier, later) = (first_revision("archived-1", true), first_revision("archived-2", true));
+    let earlier = first_revision("archived-1", true);
+
+    // At a million writes per second, that store would have reached this revision by now.
+    let reachable = SystemClock::default().now().as_micros().cast_unsigned();
+    let later = first_revision("archived-2", true);
     assert!(
-        later > earlier + 1_000_000_000,
+        later > reachable && reachable > earlier,
         "revision {later} is too close to {earlier} and could reuse the revision of a lost write"
     );
 }

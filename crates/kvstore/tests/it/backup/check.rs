@@ -50,6 +50,7 @@ fn intact_store_and_backup_pass_and_are_not_modified() {
     let server = start_filled_server(&data, &[]);
     expect_exit(&server.client(&["put", "small", "v", "--ttl", "1000"], b""), 0);
     expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
+    let revision = format!("revision {}", server.revision("small"));
     let busy = check(&data);
     expect_exit(&busy, 3);
     assert!(text(&busy.stderr).contains("in use"), "{}", text(&busy.stderr));
@@ -57,7 +58,7 @@ fn intact_store_and_backup_pass_and_are_not_modified() {
     for path in [&data, &backup_dir] {
         let before = read_all_files(path);
         let report = expect_exit(&check(path), 0);
-        assert!(report.starts_with("sound: ") && report.contains("revision 13"), "{report}");
+        assert!(report.starts_with("sound: ") && report.contains(&revision), "{report}");
         assert!(read_all_files(path) == before, "the check modified a file in {}", path.display());
     }
     let mut by_flag = kvstore(&["check", "--data-dir"]);

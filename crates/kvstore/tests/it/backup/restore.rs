@@ -48,7 +48,8 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
         text.lines().find_map(|line| line.strip_prefix("id ")).expect("an id").to_owned()
     };
     assert_ne!(id(&old), id(&new));
-    assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
+    let last = server.revision("noise/11");
+    assert!(new.contains(&format!("restored from {} at revision {last}\n", id(&old))), "{new}");
     assert_eq!(
         file_names(&data),
         [".gitignore", "CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]
@@ -59,18 +60,13 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     expect_exit(&server.client(&["get", "k"], b""), 1);
     // The restored store skips ahead, so it never reuses a revision that the original issues after
     // the backup.
-    let revision = |server: &ServerProcess, key: &str| {
-        let entry = expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0);
-        serde_json::from_str::<serde_json::Value>(&entry).expect("JSON")["revision"]
-            .as_u64()
-            .expect("a revision")
-    };
-    assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 1);
+    let first = other.revision("k");
+    assert!(first > last + 1_000, "{first} after {last}");
     other.stop();
     // The revisions are skipped only once, not at every startup.
     let other = ServerProcess::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "again"], b""), 0);
-    assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 2);
+    assert_eq!(other.revision("k"), first + 1);
     other.stop();
     server.stop();
 }
@@ -225,7 +221,7 @@ fn corrupt_backup_is_rejected_and_the_file_is_named() {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
         fs::write(
             backup.join("kvstore-backup.json"),
-            text.replace("\"revision\": 12", "\"revision\": 13"),
+            text.replace("\"revision\": ", "\"revision\": 1"),
         )
         .expect("writable");
     });

@@ -304,10 +304,12 @@ fn closed_stdout_pipe_is_not_an_error() {
 #[test]
 fn aliases_and_short_options_work_like_the_full_names() {
     let (server, _dir) = server();
+    for (key, value) in [("a", 1), ("b1", 2), ("b2", 3)] {
+        let printed = succeeds(&server, &format!("set {key} {value}"));
+        let revision = server.revision(key);
+        assert_eq!(printed, format!("created \"{key}\" version 1 revision {revision}\n"));
+    }
     for (line, expected) in [
-        ("set a 1", "created \"a\" version 1 revision 1\n"),
-        ("set b1 2", "created \"b1\" version 1 revision 2\n"),
-        ("set b2 3", "created \"b2\" version 1 revision 3\n"),
         ("ls -p b -n 1", "b1\t2\n"),
         ("export -p a", "{\"key\":\"a\",\"value\":\"1\"}\n"),
         ("rm a", "deleted \"a\"\n"),

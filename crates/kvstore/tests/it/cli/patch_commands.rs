@@ -36,9 +36,14 @@ fn json_value_can_be_stored_and_merged() {
     let (server, dir) = start(&[]);
     succeeds(&server, r#"put user --json {"name":"Ada","age":36} --ttl 1h"#);
     let merged = succeeds(&server, r#"merge user {"age":null,"born":1815.0}"#);
-    assert_eq!(merged, "updated \"user\" version 2 revision 2\n");
+    let revision = server.revision("user");
+    assert_eq!(merged, format!("updated \"user\" version 2 revision {revision}\n"));
     assert_eq!(succeeds(&server, "get user"), r#"{"name":"Ada","born":1815.0}"#);
-    expect_exit(&server.client(&["merge", "user", "-", "--if-match", "2"], b"{\"a\":1}\n"), 0);
+    expect_exit(
+        &server
+            .client(&["merge", "user", "-", "--if-match", &revision.to_string()], b"{\"a\":1}\n"),
+        0,
+    );
     let file = dir.path().join("patch.json");
     std::fs::write(&file, "\u{feff}{\"b\":2}\r\n").expect("a file");
     let merged = entry(&server, &format!("merge user --file {}", file.display()));
@@ -48,13 +53,15 @@ fn json_value_can_be_stored_and_merged() {
     assert_eq!(entry(&server, "get copy")["value"], json!({"b": 2}));
 
     succeeds(&server, "put string {}");
+    let outdated = format!("merge user {{}} --if-match {revision}");
+    let current = format!("revision {}", revision + 2);
     for (line, code, message) in [
         ("put user --json {", 2, "error: The body is not a JSON document"),
         ("put user --json 1 --content-type text/plain", 2, "cannot be used with"),
         ("merge string {}", 2, "`kvstore put --json`"),
         ("merge missing {}", 1, "the key \"missing\" does not exist"),
         ("merge missing {} -o json", 1, r#""kind":"key-not-found""#),
-        ("merge user {} --if-match 2", 8, "revision 4"),
+        (&outdated, 8, &current),
         ("merge user [1]", 2, "must be a JSON object"),
         (r#"merge user {},"ttl":1"#, 2, "not valid JSON"),
         ("merge user", 2, "<PATCH>"),

@@ -68,11 +68,12 @@ fn check_cleanup(variations: usize, interrupt: impl Fn(Command, &Path, usize)) {
         expect_exit(&server.client(arguments, b""), 0);
     }
 
+    let revision = server.revision("key").to_string();
     let faults = Faults::new(dir.path(), "command");
     faults.break_disk("stall @.sst");
     for arguments in [
         &["check", "--restore", &archive, "--temp-dir", &scratch][..],
-        &["undo", &archive, "--prefix", "k", "--at", "1", "--temp-dir", &scratch],
+        &["undo", &archive, "--prefix", "k", "--at", &revision, "--temp-dir", &scratch],
         &["undo", &backup, "--prefix", "k", "--temp-dir", &scratch],
         &["restore", &archive, "--data-dir", &target],
         &["restore", &backup, "--data-dir", &target],

@@ -26,8 +26,10 @@ fn batch_is_atomic() {
     )
     .expect("a file");
     let printed = expect_exit(&server.client(&["batch", file.to_str().expect("UTF-8")], b""), 0);
-    assert_eq!(printed, "2 items done at revision 1\n");
-    let lines = "{\"key\":\"a\",\"value\":\"2\",\"if_match\":1}\n{\"key\":\"c\",\"value\":\"3\",\"if_none_match\":\"*\"}\n";
+    let revision = server.revision("a").to_string();
+    assert_eq!(printed, format!("2 items done at revision {revision}\n"));
+    let lines = "{\"key\":\"a\",\"value\":\"2\",\"if_match\":REVISION}\n{\"key\":\"c\",\"value\":\"3\",\"if_none_match\":\"*\"}\n";
+    let lines = lines.replace("REVISION", &revision);
     let response = json(&expect_exit(
         &server.client(&["batch", "-o", "json", "--idempotency-key", "once"], lines.as_bytes()),
         0,
@@ -241,12 +243,14 @@ fn batch_error_lists_the_failed_preconditions() {
     let output = server.client(&["batch"], items);
     expect_exit(&output, 8);
     let printed = text(&output.stderr);
-    let existing_key_error =
-        "\n  /items/0: \"there\": the precondition failed: the key has revision 1\n";
+    let existing_key_error = format!(
+        "\n  /items/0: \"there\": the precondition failed: the key has revision {}\n",
+        server.revision("there")
+    );
     let missing_key_error =
         "\n  /items/2: \"absent\": the precondition failed: the key does not exist\n";
     assert!(
-        printed.contains(existing_key_error) && printed.contains(missing_key_error),
+        printed.contains(&existing_key_error) && printed.contains(missing_key_error),
         "{printed}"
     );
     let output = server.client(&["batch", "-o", "json"], items);

@@ -70,7 +70,10 @@ fn backup_and_check_show_progress() {
         screen.contains(" %") && screen.contains("MiB/s") && screen.contains(" left"),
         "{screen:?}"
     );
-    assert!(screen.contains("backed up revision 12 ("), "{screen:?}");
+    assert!(
+        screen.contains(&format!("backed up revision {} (", server.revision("noise/11"))),
+        "{screen:?}"
+    );
     let screen = on_a_terminal(&server, &format!("check '{}'", copy.display()));
     assert!(screen.contains(" %") && screen.contains("sound: "), "{screen:?}");
     server.stop();

@@ -223,11 +223,12 @@ fn stale_reads_continue_during_temporary_quorum_loss() {
 fn permanent_quorum_loss_is_recovered_from_one_node() {
     let (mut cluster, mut procedure) =
         (start_cluster(&[]), RunbookProcedure::of("Recover from a permanent loss of quorum"));
+    let revision = cluster.server(0).revision("k");
     cluster.kill_nodes(&[1, 2]);
     let health: Value =
         serde_json::from_slice(&run_against(cluster.server(0), &procedure.next(&[])).stdout)
             .expect("JSON");
-    assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
+    assert_eq!(health["storage"]["applied_revision"], revision, "{health}");
     cluster.stop(0);
     procedure.run_offline(&[("DIR", utf8(&cluster.data(0)))]);
     cluster.start(0);

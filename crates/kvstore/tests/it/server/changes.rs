@@ -59,7 +59,11 @@ fn change_feed_supports_pagination_and_long_polling(backend: Backend) {
         (&put["type"], &put["key"], &put["value"], &put["version"]),
         (&"put".into(), &"user:1".into(), &"Ada".into(), &1.into())
     );
-    assert_eq!(delete, &serde_json::json!({ "type": "delete", "key": "user:1", "revision": 3 }));
+    let revision = server.revision("other") + 1;
+    assert_eq!(
+        delete,
+        &serde_json::json!({ "type": "delete", "key": "user:1", "revision": revision })
+    );
     let position = cursor(&page);
     let long_poll = std::thread::scope(|scope| {
         let long_poll =

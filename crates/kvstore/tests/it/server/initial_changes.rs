@@ -217,8 +217,9 @@ fn watch_prints_one_json_object_for_each_change() {
 
     let put = printed.next().expect("a change");
     assert!(put["type"] == "put" && put["key"] == "k" && put["value"] == "v", "{put}");
+    let revision = server.revision("k") + 1;
     expect_exit(&server.client(&["delete", "k"], b""), 0);
-    assert_eq!(printed.next(), Some(json!({ "type": "delete", "key": "k", "revision": 2 })));
+    assert_eq!(printed.next(), Some(json!({ "type": "delete", "key": "k", "revision": revision })));
 
     watch.kill().expect("the watch is running");
     watch.wait().expect("the watch exits");

@@ -16,6 +16,7 @@ mod local_development;
 mod mistakes;
 mod overload;
 mod renewals;
+mod revisions;
 mod settings;
 mod text_files;
 mod tls;

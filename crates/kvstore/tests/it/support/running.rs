@@ -205,6 +205,13 @@ impl ServerProcess {
         health.pointer(pointer).cloned().unwrap_or_default()
     }
 
+    /// Returns the revision of an existing key.
+    pub(crate) fn revision(&self, key: &str) -> u64 {
+        let entry = expect_exit(&self.client(&["get", key, "-o", "json"], b""), 0);
+        let entry: serde_json::Value = serde_json::from_str(&entry).expect("JSON");
+        entry["revision"].as_u64().expect("a revision")
+    }
+
     /// Returns the value of a metric, or `None` if the server has not exported it yet.
     pub(crate) fn metric(&self, name: &str) -> Option<f64> {
         let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();

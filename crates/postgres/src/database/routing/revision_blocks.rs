@@ -97,8 +97,11 @@ impl RevisionBlocks {
             clock.observe_write(clock.read(&row, CLOCK_MICROS)?);
 
             let revisions = allocated_revisions(&row)?;
-            let is_above_floor = revisions.first().is_some_and(|lowest| *lowest > floor);
-            if is_above_floor && sequence.is_verified_source(RevisionSource::from_row(&row)?) {
+            let source = RevisionSource::from_row(&row)?;
+            if let Some(&lowest) = revisions.first()
+                && lowest > floor
+                && sequence.is_verified(source, lowest)
+            {
                 return Ok(revisions);
             }
             sequence.advance(floor).await.map_err(QueryError::into_store_error)?;

@@ -134,6 +134,8 @@ impl Restorer {
         write_rows(&mut pooled, &rows, state.latest_arrival, evaluation.revision).await?;
         commit_transaction(pooled).await?;
 
+        // The source may have issued later revisions, so the next ordinary write must skip them.
+        self.revisions.forget_sources();
         self.revisions.record_applied(evaluation.revision);
         Ok(evaluation.outcome)
     }

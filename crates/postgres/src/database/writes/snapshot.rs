@@ -177,7 +177,7 @@ impl SnapshotReader {
         }
 
         let source = RevisionSource::from_row(allocation).map_err(AttemptFailure::Final)?;
-        Ok(!self.revisions.is_verified_source(source))
+        Ok(!self.revisions.is_verified(source, lowest_allocated))
     }
 
     /// Advances the sequence past `greatest_stored`. A session may still have lower values cached,

@@ -6,7 +6,8 @@
 //! large range of revisions whenever writes may have been lost: after a restore, after a truncated
 //! log tail, and after the operator has accepted data loss by creating the file `ACCEPT_LOSS`.
 
-use kvstore_storage::{EngineError, OpenError, Position};
+use kvstore_storage::{Clock as _, EngineError, OpenError, Position, SystemClock};
+use kvstore_types::Revision;
 
 use super::recover::{RecoveredDatabase, recover};
 use crate::{
@@ -15,8 +16,11 @@ use crate::{
         data_directory::DataDirectory,
         open_errors::{file_error, startup_error, unusable},
     },
-    engine::durable::database::{DatabaseGeneration, EngineContext},
-    limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
+    engine::{
+        durable::database::{DatabaseGeneration, EngineContext},
+        revisions::unused_revision,
+    },
+    limits::TRUNCATED_REVISIONS_SKIPPED,
     log::wal::mark::{self, AppliedPosition, HighWaterMark, StoredHighWaterMark},
     tables::StorageEngine,
 };
@@ -127,27 +131,29 @@ fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> boo
 }
 
 /// Skips the revisions that lost writes may have used, because clients may have seen them.
-///
-/// `skip_revisions(position, margin)` continues `margin` revisions after the current revision or
-/// after `position`, whichever is higher. The default position thus skips only the margin.
 fn skip_lost_revisions<T: StorageEngine>(
     database: &DatabaseGeneration<T>,
     directory: &DataDirectory,
     losses: &PossibleLosses,
 ) -> Result<(), EngineError> {
-    if let Some(lost) = losses.lost_until {
-        database.skip_revisions(lost, RESTORED_REVISIONS_SKIPPED)
-    } else if losses.accepts_loss || losses.is_newly_restored {
-        // After a restore or an accepted data loss, later writes may have been lost even if the
-        // data reaches the high-water mark. Skip the revisions that they may have used.
-        let revision = directory.lineage().revision_floor.unwrap_or_default();
-        let floor = Position { revision, ..Position::default() };
-        database.skip_revisions(floor, RESTORED_REVISIONS_SKIPPED)
-    } else if losses.was_truncated {
-        // What looks like a torn write may be an acknowledged write that was corrupted later, so
-        // skip the revisions that it may have used.
-        database.skip_revisions(Position::default(), TRUNCATED_REVISIONS_SKIPPED)
-    } else {
-        Ok(())
+    let reached = database.applied.position();
+
+    // After a restore or an accepted data loss, later writes may have been lost even if the data
+    // reaches the high-water mark.
+    if losses.accepts_loss || losses.is_newly_restored {
+        let lost = losses.lost_until.unwrap_or_default();
+        let floor = directory.lineage().revision_floor.unwrap_or_default();
+        let highest = reached.revision.max(lost.revision).max(floor);
+
+        let revision = unused_revision(highest, SystemClock::default().now());
+        return database.skip_to(Position { revision, stamp: reached.stamp.max(lost.stamp) });
     }
+
+    // What looks like a torn write may be an acknowledged write that was corrupted later. If it was
+    // the first ordinary write, the next one jumps ahead anyway.
+    if losses.was_truncated && !database.awaits_first_write()? {
+        let revision = Revision(reached.revision.0.saturating_add(TRUNCATED_REVISIONS_SKIPPED));
+        return database.skip_to(Position { revision, ..reached });
+    }
+    Ok(())
 }

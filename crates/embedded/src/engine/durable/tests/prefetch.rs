@@ -64,7 +64,7 @@ fn range_delete_uses_its_listed_headers_only_while_they_are_current() {
         let list = || engine.read_range(&all, START, ReadTier::Disk).expect("a page").value;
         let batch = WriteBatch::deleting(list()).expect("a batch");
         let listed = engine.prefetch(&batch, ReadTier::Cache).expect("no lookup is needed");
-        assert_eq!(listed.as_of, Revision(2));
+        assert_eq!(listed.as_of, Revision(START.as_micros().cast_unsigned() + 1));
         match interference {
             Delete | Install { is_newer: true } => {
                 apply(WriteBatch::one(delete(test_key(0)), None));

@@ -163,9 +163,10 @@ fn status_downloads_no_data() {
     let server = bucket.serve("data");
     put(&server, "k");
     wait_until_archived(&server);
+    let revision = format!("(revision {})", server.revision("k"));
     server.stop();
     let before = bucket.proxy.requests().len();
-    expect_output(&bucket.run(&["archive", "status", &bucket.location]), 0, "(revision 1)");
+    expect_output(&bucket.run(&["archive", "status", &bucket.location]), 0, &revision);
     let requests = bucket.proxy.requests().split_off(before);
     assert!(
         requests.iter().all(|request| request.is_list() || request.target.contains("/snapshots/")),
