@@ -258,6 +258,7 @@ async fn restored_clone_does_not_delete_the_history_of_an_idle_server() {
     production.wait_until_archived().await;
     harness.restore_into(&harness.storage, "copy", None).await.expect("restorable");
     production.put("order", "only in production").await;
+    let missing = format!("revisions 1 to {} of history", production.store.applied_revision());
     assert!(production.stop(DEADLINE).await);
     let objects = harness.storage.paths("");
 
@@ -271,7 +272,7 @@ async fn restored_clone_does_not_delete_the_history_of_an_idle_server() {
     }
     let remaining = harness.storage.paths("");
     assert_eq!(objects.iter().find(|path| !remaining.contains(path)), None);
-    copy.wait_for_problem("revisions 1 to 1 of history").await;
+    copy.wait_for_problem(&missing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -72,10 +72,11 @@ async fn new_server_detects_late_writes_of_the_old_one_during_its_first_snapshot
     let new = harness.start("new").await;
     new.wait_until_archived().await;
     old.put("order", "late").await;
+    let missing = format!("revisions 1 to {} of history", old.store.applied_revision());
     assert!(old.stop(DEADLINE).await);
     until("the late write is reported", async || {
         harness.clock.advance(Duration::from_millis(100));
-        new.health().problem.is_some_and(|problem| problem.contains("revisions 1 to 1 of history"))
+        new.health().problem.is_some_and(|problem| problem.contains(&missing))
     })
     .await;
 }

@@ -9,7 +9,7 @@ use std::sync::{
 use futures_util::FutureExt;
 use kvstore_storage::{Budget, Store, SystemClock, TimeLimits};
 use kvstore_types::{
-    Consistency, Entry, Item, Key, KeyRange, MediaType, Mutation, Projection, RangeQuery, Revision,
+    Consistency, Entry, Item, Key, KeyRange, MediaType, Mutation, Projection, RangeQuery,
     WriteBatch,
 };
 
@@ -96,8 +96,9 @@ async fn unrelated_transactions_share_a_commit_but_not_a_failure() {
     let (a, b, c) =
         tokio::join!(fixture.append("a"), fixture.run("b", false, failing), fixture.append("c"));
     assert!(matches!((a, b, c), (1, Some(Err(ViewError::TooManyKeys)), 1)));
+    let committed = fixture.service.applied_revision();
     for name in ["a", "c"] {
-        assert_eq!(fixture.entry(name).await.unwrap().header.revision, Revision(1), "{name}");
+        assert_eq!(fixture.entry(name).await.unwrap().header.revision, committed, "{name}");
     }
     assert_eq!(fixture.entry("b").await, None);
 }
@@ -167,7 +168,7 @@ async fn transaction_that_may_block_moves_to_a_thread_only_if_it_has_to() {
 #[tokio::test]
 async fn listing_of_a_pending_write_waits_for_its_commit() {
     let fixture = TransactionFixture::new();
-    let (committed, write_b) = (Revision(2), |view: &mut TransactionView| append(view, "b"));
+    let write_b = |view: &mut TransactionView| append(view, "b");
     let list = |view: &mut TransactionView| {
         view.get(&key("a"), Projection::Header)?;
         let mut keys = 0;
@@ -178,6 +179,7 @@ async fn listing_of_a_pending_write_waits_for_its_commit() {
         tokio::join!(fixture.append("a"), fixture.run("a", true, write_b), async {
             (fixture.run("a", true, list).await, fixture.service.applied_revision())
         });
+    let committed = fixture.entry("a").await.unwrap().header.revision.next();
     assert!(matches!(listed, (Some(Ok(2)), revision) if revision == committed), "{listed:?}");
 }
 

@@ -52,11 +52,12 @@ fn long_commands_report_progress_and_results_as_json() {
         [dry_run_counts]
     );
 
+    let revision = server.revision("a");
     let output = server.client(&[&["backup", &backup_dir], &json_options[..]].concat(), b"");
     let document = documents(&output, 0).remove(0);
     assert_eq!(
         (&document["revision"], &document["directory"]),
-        (&13.into(), &backup_dir.clone().into()),
+        (&revision.into(), &backup_dir.clone().into()),
         "{document}"
     );
     assert!(
@@ -76,7 +77,11 @@ fn long_commands_report_progress_and_results_as_json() {
         b"",
     );
     let document = documents(&output, 0).remove(0);
-    assert_eq!((&document["revision"], &document["bytes"]), (&13.into(), &bytes), "{document}");
+    assert_eq!(
+        (&document["revision"], &document["bytes"]),
+        (&revision.into(), &bytes),
+        "{document}"
+    );
     assert!(
         document["identity"].is_string() && document["identity"] != document["made_from"],
         "{document}"
@@ -87,7 +92,7 @@ fn long_commands_report_progress_and_results_as_json() {
     let document = documents(&output, 0).remove(0);
     assert_eq!(
         (&document["sound"], &document["findings"], &document["revision"]),
-        (&true.into(), &0.into(), &13.into()),
+        (&true.into(), &0.into(), &revision.into()),
         "{document}"
     );
     let end = last_stderr_event(&output, 0);

@@ -156,8 +156,8 @@ impl DocSandbox {
     }
 }
 
-/// Replaces the parts of the output that vary between runs: timestamps, request IDs, store IDs,
-/// sizes, durations and ports.
+/// Replaces the parts of the output that vary between runs: timestamps, revisions that are derived
+/// from the time, request IDs, store IDs, sizes, durations and ports.
 pub(crate) fn normalized(printed: &str) -> String {
     let mut normalized = String::new();
     let mut rest = printed.trim_end();
@@ -185,6 +185,8 @@ fn placeholder_for<'a>(token: &'a str, before: &str, after: &str) -> &'a str {
     let is_number = token.parse::<f64>().is_ok();
     if shape.starts_with("0000-00-00T00:00:00") {
         "<time>"
+    } else if shape == ":0000000000000000" {
+        "<revision>"
     } else if hex.len() >= 16 && hex.chars().all(|c| c.is_ascii_hexdigit()) {
         "<id>"
     } else if is_number
@@ -402,6 +404,7 @@ fn normalization_hides_only_values_that_vary_between_runs() {
     let same = [
         (r#"{"at":"2026-11-23T04:36:16.119406Z"}"#, r#"{"at":"2027-01-02T03:04:05.000001Z"}"#),
         (r#""request_id":"952a33e2318336a7-1""#, r#""request_id":"ffff33e2318336a7-92""#),
+        (r#""revision":1797537004819291"#, r#""revision":1799429400000002"#),
         ("(9 files, 1.5 KiB, 0.0 s)\n", "(12 files, 20 B, 1.2 s)"),
         ("http://127.0.0.1:8000/x", "http://127.0.0.1:41000/x"),
         (r#""latency_ms": 0.01"#, r#""latency_ms": 12"#),
@@ -411,6 +414,7 @@ fn normalization_hides_only_values_that_vary_between_runs() {
     }
     for (one, other) in [
         ("revision 3", "revision 4"),
+        (r#""revision":1"#, r#""revision":1799429400000002"#),
         (r#""version":1"#, r#""version":2"#),
         ("a\tb", "a b"),
         ("3 entries", "4 entries"),
