@@ -54,7 +54,7 @@ pub(super) struct LeaseSession {
 impl LeaseSession {
     pub(super) async fn open(config: &PostgresConfig) -> Result<Self, SchemaError> {
         let connect = async {
-            config.target.connect().await.map_err(|error| match error {
+            config.connect().await.map_err(|error| match error {
                 ConnectError::Schema(error) => error,
                 error => SchemaError::Transient(error.to_string()),
             })
