@@ -181,3 +181,27 @@ fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
         );
     });
 }
+
+#[test]
+fn wrong_clock_gives_different_revisions_that_stay_far_below_2_to_the_53() {
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
+    let url = postgres.create_database().expect("a database");
+    let sql = |statement: &str| postgres.sql(database_name(&url), statement).expect("it runs");
+    sql("CREATE SEQUENCE kv_revision");
+
+    for time in ["1969-01-01", "1970-01-01 00:00:30", "2200-01-01", "9999-12-31"] {
+        let skip = include_str!("../../src/database/sql/skip_revisions.sql")
+            .replace("clock_timestamp()", &format!("timestamptz '{time} UTC'"))
+            .replace("$1", "0")
+            .replace("$2", "true");
+
+        for highest in [1, 1_800_000_000_000_000] {
+            let [one, other] = [(); 2].map(|()| {
+                sql(&format!("SELECT setval('kv_revision', {highest})"));
+                sql(&skip).trim().parse::<u64>().expect("a revision")
+            });
+            assert!((highest + 1_000_000_000..1 << 52).contains(&one), "{one} in {time}");
+            assert_ne!(one, other, "after {highest} in {time}");
+        }
+    }
+}
