@@ -59,6 +59,7 @@ mod errors;
 mod expiry;
 mod feed;
 mod fence;
+mod lease;
 mod limits;
 mod pool;
 mod reads;

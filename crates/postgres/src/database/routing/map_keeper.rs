@@ -9,13 +9,10 @@ use std::{
 use kvstore_storage::{StoreState, job_health};
 use tokio::{sync::watch, time::sleep};
 
-use super::{
-    lease::{Lease, LeaseSession},
-    map::ShardMap,
-    shards::Routes,
-};
+use super::{lease_session::LeaseSession, map::ShardMap, shards::Routes};
 use crate::database::{
     errors::connect::SchemaError,
+    lease::Lease,
     limits::{LEASE_DRAIN_MS_MAX, LEASE_DRAIN_POLL_MS, LEASE_RENEW_MS, SHARD_MAP_RELOAD_MS},
 };
 

@@ -16,7 +16,7 @@
 //!
 //! Before Citus changes a shard, a placement or a worker's address, it waits for the writes that go
 //! through the coordinator. A node therefore keeps a transaction open there, with the locks that such
-//! a write would hold on every shard. That is its *lease* (`lease.rs`). The node reads the map while it
+//! a write would hold on every shard. That is its *lease* (`lease_session.rs`). The node reads the map while it
 //! has the locks, so the map names the current placements for as long as the lease lasts.
 //!
 //! If another session waits for the locks, the node finishes its direct writes and ends the lease
@@ -39,7 +39,7 @@
 
 pub(super) mod examine;
 mod hash;
-pub(super) mod lease;
+mod lease_session;
 mod map;
 mod map_keeper;
 mod revision_blocks;

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{Key, Revision};
 
-use super::{lease::Lease, shards::Routes};
-use crate::database::{errors::query::misrouted, writes::records::WriteRouting};
+use super::shards::Routes;
+use crate::database::{errors::query::misrouted, lease::Lease, writes::records::WriteRouting};
 
 pub(super) struct RoutedWrites {
     /// The shards refer to this value through their queues.

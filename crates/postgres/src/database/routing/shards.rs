@@ -15,7 +15,6 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{
     hash::hash_text,
-    lease::Lease,
     map::{Placement, ShardMap, WorkerAddress},
     revision_blocks::RevisionBlocks,
     routed_writes::RoutedWrites,
@@ -24,6 +23,7 @@ use crate::database::{
     background::BackgroundTask,
     config::PostgresConfig,
     expiry::{gauges::SweepGauges, sweeper::Sweeper},
+    lease::Lease,
     limits::{WORKER_CHECK_MS_MAX, WORKER_CONNECT_MS_MAX},
     pool::{ConnectionPool, retried},
     store_clock::PostgresStoreClock,

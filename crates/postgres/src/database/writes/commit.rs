@@ -38,13 +38,13 @@ use crate::database::{
         classify::{describe_error, is_broken, is_conflict, is_connection_lost},
         query::{AttemptFailure, QueryError, conflict, misrouted},
     },
+    lease::Lease,
     pool::{
         ConnectionPool,
         connection::{DatabaseConnection, with_response_timeout},
         pooled_connection::{PooledConnection, roll_back},
         pooling_mode::TransactionKind,
     },
-    routing::lease::Lease,
     rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint},
     store_clock::PostgresStoreClock,
 };

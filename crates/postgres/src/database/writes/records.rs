@@ -14,7 +14,7 @@ use kvstore_types::{IdempotencyRecord, Key, Revision, WriteBatch};
 use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::parameters::RecordArrays;
-use crate::database::{pool::connection::DatabaseConnection, routing::lease::Lease, rows};
+use crate::database::{lease::Lease, pool::connection::DatabaseConnection, rows};
 
 /// What the writes of a store need if it routes requests to workers.
 #[async_trait]

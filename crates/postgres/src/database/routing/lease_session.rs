@@ -1,9 +1,7 @@
-//! Defines `Lease`, which keeps Citus from changing any placement (`mod.rs`), and the session on the
-//! coordinator that holds its locks.
+//! The session on the coordinator that holds the locks of a lease (`mod.rs`).
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::{task::AbortHandle, time::timeout};
 use tokio_postgres::{Client, Error, types::Type};
 
@@ -17,6 +15,7 @@ use crate::{
         config::PostgresConfig,
         connect::target::EstablishedConnection,
         errors::connect::{ConnectError, SchemaError},
+        lease::Lease,
         limits::{DATABASE_IDLE_IN_TRANSACTION_MS_MAX, LEASE_LOCK_MS_MAX, LEASE_VALID_MS},
         schema::routing_marker::check_citus_version,
     },
@@ -26,24 +25,6 @@ use crate::{
 /// workers, and fail while one of them is down.
 const LOCK_TABLES: &str = "SELECT lock_relation_if_exists(name, 'ROW EXCLUSIVE') \
     FROM unnest(ARRAY['kv', 'kv_requests']) AS name";
-
-/// A commit group keeps a reference while it writes, so the references count the writes in progress.
-pub(crate) struct Lease {
-    /// The coordinator does not end the session for being idle before this time.
-    valid_until: Mutex<BootInstant>,
-    connection: AbortHandle,
-}
-
-impl Lease {
-    /// Returns whether the locks have been held without interruption until now.
-    pub(crate) fn is_valid(&self) -> bool {
-        !self.connection.is_finished() && BootInstant::now() < *self.valid_until.lock()
-    }
-
-    fn extend(&self, sent_at: BootInstant) {
-        *self.valid_until.lock() = sent_at.after(Duration::from_millis(LEASE_VALID_MS));
-    }
-}
 
 /// A connection to the coordinator outside the pool. Dropping it ends its lease.
 pub(super) struct LeaseSession {
@@ -83,7 +64,7 @@ impl LeaseSession {
             return Ok(None);
         }
 
-        let lease = Lease { valid_until: Mutex::default(), connection: self.connection.clone() };
+        let lease = Lease::new(self.connection.clone());
         lease.extend(sent_at);
         Ok(Some(Arc::new(lease)))
     }
@@ -97,7 +78,7 @@ impl LeaseSession {
     }
 
     pub(super) async fn release(&self, lease: &Lease) -> Result<(), SchemaError> {
-        *lease.valid_until.lock() = BootInstant::default();
+        lease.end();
         self.roll_back().await
     }
 
