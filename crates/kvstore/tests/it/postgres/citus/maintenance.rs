@@ -31,7 +31,7 @@ enum Fault {
 }
 
 /// Each step is one transaction on the coordinator, or a command of kvstore. Citus must refuse a step
-/// that starts with `!`. See `fill_in` for the placeholders.
+/// that starts with `!`, and may time out in one that starts with `try`. See `fill_in` for the placeholders.
 fn check(extra: Extra, steps: &[&str]) {
     for fault in [Fault::DelayedCommits, Fault::PausedNode] {
         let options = options(&[
@@ -98,6 +98,10 @@ fn run_step(deployment: &Deployment, step: &str) {
     } else if let Some((reason, sql)) = step.strip_prefix('!').and_then(|it| it.split_once(": ")) {
         let error = deployment.citus.sql(sql).expect_err(sql).to_string();
         assert!(error.contains(reason), "{error}");
+    } else if let Some(sql) = step.strip_prefix("try ") {
+        if let Err(error) = deployment.citus.sql(&format!("SET statement_timeout = '20s'; {sql}")) {
+            assert!(error.to_string().contains("statement timeout"), "{error}");
+        }
     } else if let Some(condition) = step.strip_prefix("until ") {
         eventually(condition, || deployment.sql(&format!("SELECT {condition}")) == "t");
     } else {
@@ -151,11 +155,11 @@ fn splits_lose_nothing() {
         Extra::Nothing,
         &[
             "SELECT citus_split_shard_by_split_points(shardid, ARRAY['-2000000000'], \
-         ARRAY[{id0}, {id1}], 'block_writes') FROM pg_dist_shard \
-         WHERE logicalrelid = 'kv'::regclass AND shardminvalue = '-2147483648'",
+             ARRAY[{id0}, {id1}], 'block_writes') FROM pg_dist_shard \
+             WHERE logicalrelid = 'kv'::regclass AND shardminvalue = '-2147483648'",
             "SELECT citus_split_shard_by_split_points({shard}, ARRAY[hashtext({key})::text], \
-         ARRAY[{id0}, {id1}], 'force_logical')",
-            "SELECT citus_move_shard_placement({shard}, {0}, {1}, 'block_writes')",
+             ARRAY[{id1}, {id1}], 'force_logical')",
+            "SELECT citus_move_shard_placement({shard}, {1}, {0}, 'block_writes')",
         ],
     );
 }
@@ -167,7 +171,8 @@ fn isolation_of_a_key_loses_nothing() {
         Extra::Nothing,
         &[
             "SELECT isolate_tenant_to_new_shard('kv', {key}, 'CASCADE', 'block_writes')",
-            "SELECT isolate_tenant_to_new_shard('kv', 'other'::text, 'CASCADE', 'force_logical')",
+            // Under updates, Citus may never finish such a split, because a new shard stays on the worker.
+            "try SELECT isolate_tenant_to_new_shard('kv', 'other'::text, 'CASCADE', 'force_logical')",
         ],
     );
 }
