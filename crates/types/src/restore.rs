@@ -229,8 +229,8 @@ pub fn evaluate_restore<'a>(
 /// Returns whether this store has already restored the batch.
 fn is_retry(batch: &RestoreBatch, current: &[Option<Header>], now: Timestamp) -> bool {
     let all_restored = batch.items.iter().zip(current).all(|(item, stored)| match stored {
-        // Compare the whole header. Every store numbers its revisions from 1, so an equal revision
-        // does not prove that the entry is the same.
+        // Compare the whole header. Imported revisions may come from any program, so an equal
+        // revision does not prove that the entry is the same.
         Some(header) => *header == item.header,
         None => !item.header.is_live(now),
     });
