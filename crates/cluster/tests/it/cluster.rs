@@ -20,7 +20,10 @@ use kvstore_conformance::{
     CaseError, Fixture, START,
     data_dirs::{config, copy_dir},
 };
-use kvstore_embedded::{EmbeddedConfig, open_embedded};
+use kvstore_embedded::{
+    EmbeddedConfig, open_embedded,
+    replication::{AppliedPosition, HighWaterMark},
+};
 use kvstore_storage::{
     Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState,
     SystemClock,
@@ -423,6 +426,7 @@ impl Fixture for ClusterFixture {
                 &mut fs::File::create(database.join(&file.name))?,
             )?;
         }
+        HighWaterMark::create(&copy, "00", &database, AppliedPosition::default())?;
         fs::write(copy.join("CURRENT"), "db-000001\n")?;
         fs::write(copy.join("IDENTITY"), "kvstore format 2\nid 00\n")?;
         Ok(Some(open_embedded(&config(&copy, self.reclaim_every), self.clock.clone())?))

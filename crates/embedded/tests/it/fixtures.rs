@@ -19,6 +19,7 @@ use kvstore_conformance::{
 use kvstore_embedded::{
     EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine,
     open_memory_with_budget,
+    replication::{AppliedPosition, HighWaterMark},
 };
 use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenError, Store};
 use tempfile::TempDir;
@@ -195,6 +196,7 @@ impl Fixture for EmbeddedFixture {
 
 /// Turns a directory that contains `db-000001` into a data directory.
 fn make_data_dir(root: &Path) -> std::io::Result<()> {
+    HighWaterMark::create(root, "00", &root.join("db-000001"), AppliedPosition::default())?;
     fs::write(root.join("CURRENT"), "db-000001\n")?;
     fs::write(root.join("IDENTITY"), "kvstore format 2\nid 00\n")
 }
