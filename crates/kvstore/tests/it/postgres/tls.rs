@@ -130,6 +130,28 @@ fn each_sslmode_behaves_as_in_libpq() {
 }
 
 #[test]
+fn default_root_certificate_applies_as_in_libpq() {
+    let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
+    let postgres = start_postgres_with_tls(&trusted);
+    let home = tempfile::tempdir().expect("a directory");
+    let roots = home.path().join(".postgresql/root.crt");
+    std::fs::create_dir_all(home.path().join(".postgresql")).expect("a directory");
+
+    for (ca, connects) in [(&trusted, true), (&other, false)] {
+        std::fs::copy(ca.file(), &roots).expect("a copy");
+        for mode in ["require", "verify-ca", "verify-full"] {
+            let url = format!(
+                "postgres://postgres@localhost:{}/postgres?sslmode={mode}",
+                postgres.port()
+            );
+            let home = home.path().to_str().expect("a name");
+            let result = migrate(&[("KVSTORE_DATABASE_URL", &url), ("HOME", home)]);
+            assert_eq!(result.is_ok(), connects, "{mode}: {result:?}");
+        }
+    }
+}
+
+#[test]
 fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
     let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);

@@ -3,7 +3,7 @@
 //!
 //! No error quotes a value or an unknown name, because either may be a part of a password.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use tokio_postgres::Config;
 
@@ -165,6 +165,15 @@ impl ConnectionParameters {
                 format!("{variable} asks for a protection, but {reason}; unset the variable")
             })?;
             self.values.insert(name, value);
+        }
+
+        // In libpq, this file makes even `require` verify the certificate.
+        if self.get("sslrootcert").is_none()
+            && matches!(self.get("sslmode"), Some("require" | "verify-ca" | "verify-full"))
+            && let Some(roots) = lookup("HOME").map(|home| format!("{home}/.postgresql/root.crt"))
+            && Path::new(&roots).exists()
+        {
+            self.values.insert("sslrootcert", roots);
         }
         Ok(())
     }
