@@ -164,6 +164,10 @@ fn node_that_cannot_revoke_serves_and_prints_sql_that_works() {
                 .into(),
         ),
         ("keeper", "GRANT SELECT ON kv TO other; GRANT other TO anon".into()),
+        (
+            "keeper",
+            "GRANT SELECT ON kv TO other; GRANT other TO anon; ALTER ROLE anon NOINHERIT".into(),
+        ),
         ("keeper", "GRANT ALL ON kv_meta TO node; ALTER TABLE kv_meta OWNER TO anon".into()),
     ];
 

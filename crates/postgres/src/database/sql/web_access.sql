@@ -57,14 +57,14 @@
     FROM pg_proc JOIN web ON has_function_privilege(lower(web.name)::name, pg_proc.oid, 'EXECUTE')
     WHERE pg_proc.oid = to_regproc('kv_capture') AND prosecdef GROUP BY pronamespace, proname, proowner
     UNION ALL
-    -- The remaining steps are the operator's decision. A web role may own a table, or inherit from another role.
+    -- The remaining steps are the operator's decision. A web role may own a table, or be a member of another role.
     SELECT 7, ARRAY[web.name], format('ALTER TABLE %s OWNER TO CURRENT_USER;', relation.name), false
     FROM relation JOIN web ON web.id = owner
     UNION ALL
     SELECT 8, ARRAY[web.name], format('REVOKE %s FROM %s;', roleid::regrole, web.name), false
     FROM pg_auth_members JOIN web ON web.id = member
-    WHERE roleid NOT IN (SELECT id FROM web) AND pg_has_role(member, roleid, 'USAGE') AND EXISTS (SELECT FROM relation) AND EXISTS (
-        SELECT FROM pg_roles WHERE pg_has_role(roleid, oid, 'USAGE') AND (
+    WHERE roleid NOT IN (SELECT id FROM web) AND EXISTS (SELECT FROM relation) AND EXISTS (
+        SELECT FROM pg_roles WHERE pg_has_role(roleid, oid, 'MEMBER') AND (
             rolname IN ('pg_read_all_data', 'pg_write_all_data') OR oid IN (SELECT grantee FROM entry WHERE NOT is_web)))
 )
 SELECT roles, statement, is_automatic FROM step ORDER BY rank, statement
