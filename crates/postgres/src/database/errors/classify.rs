@@ -150,11 +150,22 @@ pub(crate) fn is_read_only(error: &Error) -> bool {
     error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
 }
 
-/// Returns whether a retry may succeed, which is the case after a serialization failure, a deadlock
-/// or a lock timeout.
+/// Returns whether a retry may succeed, which is the case after a serialization failure, a deadlock,
+/// a lock timeout or the split of a shard.
 pub(crate) fn is_conflict(error: &Error) -> bool {
     let Some(code) = error.code() else { return false };
-    is_in_class(code, TRANSACTION_ROLLBACK_CLASS) || *code == SqlState::LOCK_NOT_AVAILABLE
+    is_in_class(code, TRANSACTION_ROLLBACK_CLASS)
+        || *code == SqlState::LOCK_NOT_AVAILABLE
+        || is_shard_replaced(error)
+}
+
+/// Returns whether Citus had planned the statement for a shard that a split has just replaced. That
+/// error has no code of its own.
+pub(super) fn is_shard_replaced(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| {
+        *error.code() == SqlState::INTERNAL_ERROR
+            && error.message().starts_with("could not find valid entry for shard")
+    })
 }
 
 /// Returns whether the statement was canceled or the server is shutting down.

@@ -8,7 +8,7 @@ use tokio_postgres::{Error, error::SqlState};
 
 use super::classify::{
     describe_error, has_other_routing, invalidates_pool, is_broken, is_conflict,
-    is_connection_lost, is_misrouted, is_pooler_symptom, is_read_only,
+    is_connection_lost, is_misrouted, is_pooler_symptom, is_read_only, is_shard_replaced,
 };
 
 /// An error from running statements before any commit was sent.
@@ -32,11 +32,13 @@ impl QueryError {
     }
 
     /// Returns whether retrying a read immediately may succeed. This applies after a broken
-    /// connection, and after a serialization failure, which even a single read can get if the
-    /// default isolation level is serializable.
+    /// connection or the split of a shard, and after a serialization failure, which even a single
+    /// read can get if the default isolation level is serializable.
     pub(crate) fn is_retryable_read(&self) -> bool {
         let Self::Database(error) = self else { return false };
-        is_connection_lost(error) || error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE)
+        is_connection_lost(error)
+            || is_shard_replaced(error)
+            || error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE)
     }
 
     /// Returns whether the statement may succeed for some of its keys. On a distributed table, any

@@ -16,6 +16,7 @@ use crate::support::{
 pub(super) struct Tally {
     pub(super) lost_writes: AtomicUsize,
     pub(super) stale_reads: AtomicUsize,
+    pub(super) stale_listings: AtomicUsize,
     /// Values that are higher than the writes can explain.
     pub(super) repeated_writes: AtomicUsize,
     pub(super) errors: AtomicUsize,
@@ -35,7 +36,7 @@ impl Tally {
     }
 
     pub(super) fn violations(&self) -> usize {
-        [&self.lost_writes, &self.stale_reads, &self.repeated_writes]
+        [&self.lost_writes, &self.stale_reads, &self.stale_listings, &self.repeated_writes]
             .map(|count| count.load(Relaxed))
             .iter()
             .sum::<usize>()
@@ -116,7 +117,7 @@ impl Counter<'_> {
             && let Some((_, rest)) = response.split_once(r#""value":"#)
         {
             let value = rest.split([',', '}']).next().and_then(|text| text.parse().ok());
-            self.check(value.expect(&response), self.lowest, &self.tally.stale_reads);
+            self.check(value.expect(&response), self.lowest, &self.tally.stale_listings);
         }
         Some(())
     }

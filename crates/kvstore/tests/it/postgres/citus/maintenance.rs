@@ -155,7 +155,7 @@ fn splits_lose_nothing() {
         Extra::Nothing,
         &[
             "SELECT citus_split_shard_by_split_points(shardid, ARRAY['-2000000000'], \
-             ARRAY[{id0}, {id1}], 'block_writes') FROM pg_dist_shard \
+             ARRAY[{id1}, {id0}], 'block_writes') FROM pg_dist_shard \
              WHERE logicalrelid = 'kv'::regclass AND shardminvalue = '-2147483648'",
             "SELECT citus_split_shard_by_split_points({shard}, ARRAY[hashtext({key})::text], \
              ARRAY[{id1}, {id1}], 'force_logical')",
