@@ -209,7 +209,7 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
 fn first_revision(exported: &str) -> u64 {
     let line = exported.lines().next().expect("an entry");
     let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
-    entry["revision"].as_u64().expect("a revision")
+    entry.get("revision").and_then(serde_json::Value::as_u64).expect("a revision")
 }
 
 /// A new or restored store skips a large range of revision numbers. If a user later passes a Unix

@@ -209,7 +209,7 @@ impl ServerProcess {
     pub(crate) fn revision(&self, key: &str) -> u64 {
         let entry = expect_exit(&self.client(&["get", key, "-o", "json"], b""), 0);
         let entry: serde_json::Value = serde_json::from_str(&entry).expect("JSON");
-        entry["revision"].as_u64().expect("a revision")
+        entry.get("revision").and_then(serde_json::Value::as_u64).expect("a revision")
     }
 
     /// Returns the value of a metric, or `None` if the server has not exported it yet.
