@@ -27,7 +27,9 @@ impl ClockKeeper {
 
     pub(crate) async fn run(mut self) {
         let context = Arc::clone(&self.context);
-        let mut write_time = None;
+
+        // Starting together with the other jobs would open one more connection.
+        let mut write_time = timeout(INTERVAL / 2, context.clock.unsaved_write()).await.ok();
         loop {
             // With routing, no sweeper does this for the coordinator.
             context.main_pool.trim();
