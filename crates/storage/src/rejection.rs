@@ -157,15 +157,16 @@ reasons! {
     /// Check the database's load and locks, and `--database-connections`.
     DatabaseBusy        "database_busy"        Overloaded  "the database cannot keep up with the \
         requests"
-    /// PostgreSQL is unreachable, is restarting, or returned an error. Unconfirmed commits fail
-    /// with 504.
+    /// PostgreSQL is unreachable, is restarting, is a standby, or returned an error. Unconfirmed
+    /// commits fail with 504.
     ///
-    /// Find the cause in the log, and run `kvstore doctor`.
+    /// Find the cause in the log, and run `kvstore doctor`. For a standby, complete the failover,
+    /// or connect the node to the primary.
     DatabaseUnavailable "database_unavailable" Unavailable "the database did not respond or \
         returned an error"
-    /// PostgreSQL is a standby or is set to read-only.
+    /// PostgreSQL is set to read-only.
     ///
-    /// Complete the failover, or connect the node to the primary.
+    /// Free space if the database's disk is full, or turn off `default_transaction_read_only`.
     DatabaseReadOnly    "database_read_only"   Unavailable "the database is currently read-only, \
         so the server only serves reads"
     /// An election is in progress, too few nodes are running to elect a leader, or this node has
