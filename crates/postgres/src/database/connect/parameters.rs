@@ -144,7 +144,7 @@ impl ConnectionParameters {
     ) -> Result<(), String> {
         let lookup = |name: &str| lookup(name).filter(|value| !value.is_empty());
 
-        // `sslrootcert` alone already selects the strictest mode.
+        // Without a mode, `sslrootcert` already selects the strictest mode.
         if !self.values.contains_key("sslmode") && self.get("sslrootcert").is_none() {
             if let Some(mode) = lookup("PGSSLMODE") {
                 let parsed = mode.parse().map_err(|reason| format!("{reason} (PGSSLMODE)"))?;

@@ -160,7 +160,7 @@ pub(crate) fn is_conflict(error: &Error) -> bool {
 }
 
 /// Returns whether Citus had planned the statement for a shard that a split has just replaced. That
-/// error has no code of its own.
+/// error has no dedicated code.
 pub(super) fn is_shard_replaced(error: &Error) -> bool {
     error.as_db_error().is_some_and(|error| {
         *error.code() == SqlState::INTERNAL_ERROR

@@ -37,7 +37,7 @@ pub(super) struct Routes {
     pub(super) blocks: RevisionBlocks,
     gauges: Arc<SweepGauges>,
     /// Whether the coordinator has been unreachable since the node last had a lease. No change of the
-    /// shards was in progress then, so the guard alone protects a read.
+    /// shards was in progress then, so a read needs only the guard.
     pub(super) is_coordinator_lost: watch::Sender<bool>,
 }
 
@@ -165,7 +165,7 @@ impl Shard {
         self.lease.load().as_ref().is_some_and(|lease| lease.is_valid())
     }
 
-    /// Returns whether the worker alone can tell that a write is a retry.
+    /// Returns whether the worker has every record that is needed to recognize a retry.
     pub(super) fn has_all_records(&self) -> bool {
         self.legacy_route.as_ref().is_none_or(|route| self.placement.contains(route))
     }

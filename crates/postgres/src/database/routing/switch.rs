@@ -173,7 +173,7 @@ fn expired_condition() -> String {
     format!("stamp <= (extract(epoch FROM now()) - {IDEMPOTENCY_KEPT_SECONDS}) * 1000000")
 }
 
-/// Creates a function in the schema of `kv` and for its owner, whoever runs the switch.
+/// Creates a function in the schema of `kv` and for its owner, regardless of the current role.
 async fn create_function(client: &Client, name: &str, definition: &str) -> Result<(), Error> {
     let sql = "SELECT set_config('search_path', relnamespace::regnamespace::text, true), \
         relowner::regrole::text FROM pg_class WHERE oid = 'kv'::regclass";

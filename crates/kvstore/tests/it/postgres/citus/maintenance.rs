@@ -240,7 +240,7 @@ fn promotion_in_the_transaction_that_adds_the_clone_loses_nothing() {
     );
 }
 
-/// The old primary keeps running, and is never told that it has been replaced.
+/// The old primary keeps running, and is never notified that it has been replaced.
 #[test]
 #[ignore = "needs Citus"]
 fn switchover_of_a_paused_worker_loses_nothing() {
