@@ -30,6 +30,7 @@ COMMAND_SECONDS_MAX = 10 * 60
 BATCH_TESTS_MAX = 12
 STOP_SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
 WITHOUT_RUST_TESTS = ["lint", "test-release"]
+STEPS = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
 OTHER_TIERS = """
 These tiers did not run:
   make lint          linters and type checkers
@@ -39,11 +40,10 @@ These tiers did not run:
 
 
 def commands(target: str) -> list[Job]:
-    steps = tomllib.loads(Path(__file__).with_name("steps.toml").read_text()).get(target, {})
     limit = COMMAND_SECONDS_MAX if target in CI_TIERS else None
     return [
         Job(name, ["bash", "-euxo", "pipefail", "-c", step], ROOT, [], limit)
-        for name, step in steps.items()
+        for name, step in STEPS.get(target, {}).items()
     ]
 
 
@@ -86,8 +86,12 @@ def run(
         own = batches(target, tiers, programs, ["--nocapture"] if nocapture else [])
         yield Result("the target has tests", 0, "" if own else "no test ran")
         jobs += own
-    with closing(run_queue(jobs, count, nocapture)) as results:
-        yield from results
+
+    queues = [[job] for job in jobs if job.name in STEPS["alone"]]
+    queues.append([job for job in jobs if job.name not in STEPS["alone"]])
+    for queue in queues:
+        with closing(run_queue(queue, count, nocapture)) as results:
+            yield from results
 
 
 def describe(result: Result) -> str:

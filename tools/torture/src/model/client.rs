@@ -100,8 +100,11 @@ impl ModelClient {
             Some(connection) => Ok(connection),
             None => self.clients.redis.get_multiplexed_async_connection_with_config(&config).await,
         };
-        let Ok(mut connection) = connection else {
-            return Some(vec![CallOutcome::NotApplied; calls.len()]);
+        let mut connection = match connection {
+            Ok(connection) => connection,
+            Err(error) => {
+                return Some(vec![CallOutcome::NotApplied(error.to_string()); calls.len()]);
+            }
         };
         let mut pipeline = redis::pipe();
         let mut reply_indexes = Vec::new();
@@ -150,7 +153,9 @@ impl ModelClient {
                 error_outcome(&problem.detail)
             }
             Some(ClientError::BadAnswer(_)) | None => CallOutcome::Reply(json!(error.to_string())),
-            Some(error) if error.outcome() == WriteOutcome::NotApplied => CallOutcome::NotApplied,
+            Some(error) if error.outcome() == WriteOutcome::NotApplied => {
+                CallOutcome::NotApplied(error.to_string())
+            }
             Some(_) => CallOutcome::Unknown,
         })
     }
@@ -238,10 +243,10 @@ fn error_outcome(error: &str) -> CallOutcome {
     match error.split(' ').next() {
         Some("UNKNOWN") => CallOutcome::Unknown,
         Some("TRYAGAIN" | "CLUSTERDOWN" | "OOM" | "READONLY" | "EXECABORT") => {
-            CallOutcome::NotApplied
+            CallOutcome::NotApplied(error.to_owned())
         }
         // A paused node can make any transaction exceed its time limit.
-        _ if error.contains("ran for too long") => CallOutcome::NotApplied,
+        _ if error.contains("ran for too long") => CallOutcome::NotApplied(error.to_owned()),
         _ => CallOutcome::Reply(json!(error)),
     }
 }

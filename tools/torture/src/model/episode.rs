@@ -46,8 +46,8 @@ pub(super) enum Route {
 pub(super) enum CallOutcome {
     /// A reply in the shape of RESP2. An error that no fault explains is a reply too.
     Reply(Value),
-    /// The call had no effect and never will.
-    NotApplied,
+    /// The call had no effect and never will, according to this error.
+    NotApplied(String),
     /// The call may take effect at any later time, or never.
     Unknown,
 }
@@ -72,9 +72,10 @@ impl ModelOperation {
 
     /// Counts an error about corrupt data as a rejection, instead of a reply that must be explained.
     pub(super) fn accept_corruption(&mut self) {
-        if matches!(&self.outcome, CallOutcome::Reply(Value::String(error)) if error.contains("corrupt"))
+        if let CallOutcome::Reply(Value::String(error)) = &self.outcome
+            && error.contains("corrupt")
         {
-            self.outcome = CallOutcome::NotApplied;
+            self.outcome = CallOutcome::NotApplied(error.clone());
         }
     }
 }
@@ -91,7 +92,7 @@ impl fmt::Display for ModelOperation {
         }
         match &self.outcome {
             CallOutcome::Reply(reply) => write!(f, " -> {reply}"),
-            CallOutcome::NotApplied => f.write_str(" -> not applied"),
+            CallOutcome::NotApplied(error) => write!(f, " -> not applied ({error})"),
             CallOutcome::Unknown => f.write_str(" -> unknown"),
         }
     }

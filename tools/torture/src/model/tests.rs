@@ -19,7 +19,7 @@ fn history(lines: &[&str]) -> Vec<ModelOperation> {
         };
         let outcome = match outcome {
             "unknown" => CallOutcome::Unknown,
-            "not applied" => CallOutcome::NotApplied,
+            "not applied" => CallOutcome::NotApplied(String::new()),
             reply => CallOutcome::Reply(reply.replace('\'', "\"").parse().unwrap()),
         };
         let returned = invoked + 1 + index;

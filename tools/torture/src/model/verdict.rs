@@ -41,7 +41,7 @@ impl ModelStats {
                         *self.replies.entry(operation.route).or_default() += 1;
                         self.families.extend((!operation.call.is_read()).then_some(family.name));
                     }
-                    CallOutcome::NotApplied => self.not_applied += 1,
+                    CallOutcome::NotApplied(_) => self.not_applied += 1,
                     CallOutcome::Unknown => self.unknown += 1,
                 }
             }
@@ -101,7 +101,7 @@ pub(super) fn check(operations: &[ModelOperation], states_max: usize) -> Result<
             CallOutcome::Unknown if !call.is_read() => {
                 history.add_pending(call, PendingOperation { original_index, invoked })
             }
-            CallOutcome::Unknown | CallOutcome::NotApplied => {}
+            CallOutcome::Unknown | CallOutcome::NotApplied(_) => {}
         }
     }
     match search(&history, states_max) {
