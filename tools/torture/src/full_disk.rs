@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, WriteOutcome};
-use kvstore_testkit::LaunchConfig;
+use kvstore_testkit::{LaunchConfig, Signal};
 use tokio::time::Instant;
 
 use crate::filler::{DiskFiller, FreeSpace};
@@ -151,14 +151,20 @@ impl FullDiskTest {
         &mut self,
         server: ServerUnderTest,
     ) -> anyhow::Result<ServerUnderTest> {
+        // A compaction that is due releases the reserve, and the filler must not take that space.
+        server.process.signal(Signal::STOP)?;
         self.filler.fill(FreeSpace::Bytes(0)).await?;
+        server.process.signal(Signal::CONT)?;
+
         let status = server.stop().await?;
         if !status.success() {
             self.violations
                 .push(format!("the server exited with {status} after SIGTERM on a full disk"));
         }
-        // Also fill the space that the server freed during shutdown.
-        self.filler.fill(FreeSpace::Bytes(0)).await?;
+        // Also fill the space that the server freed during shutdown, unless it includes the reserve.
+        if self.launch.data_dir.join("RESERVE").exists() {
+            self.filler.fill(FreeSpace::Bytes(0)).await?;
+        }
         ServerUnderTest::start(&self.launch).await.context("on a completely full disk")
     }
 
