@@ -9,6 +9,7 @@ import { escapeName } from "../redis/escapes.js";
 import { parseEntry } from "../stored.js";
 import { counted } from "../words.js";
 import { html, useState } from "../preact.js";
+import { findChangedKey } from "./export-changes.js";
 import { asLines, asTable } from "./export.js";
 
 /** What the page holds of an export. */
@@ -46,12 +47,12 @@ function Choice({ title, close }) {
   </form>`;
 }
 
-async function exportEntries(title, found) {
+async function exportEntries(title, read) {
   const choice = await open(Choice, { title });
   if (!choice) return;
   const [entries, paged] = [[], []];
   let chars = 0;
-  for await (const json of found) {
+  for await (const json of read()) {
     chars += json.length;
     if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
     const entry = parseEntry(json);
@@ -65,8 +66,10 @@ async function exportEntries(title, found) {
     tell(`Reading the collection ${JSON.stringify(entry.key)}…`);
     const lines = await exportLines(entry, CHARS_MAX - chars);
     chars += lines.reduce((sum, line) => sum + line.length, 0);
+    entry.lines = lines;
     if (lines.length) collections.push(lines);
   }
+  const changedKey = await findChangedKey([...entries, ...paged], read());
   const { form, delimiter } = choice;
   if (form === "lines") saveFile(new Blob([...asLines(entries, choice), ...collections.flat()], { type: "application/x-ndjson" }), "kvstore.ndjson");
   else {
@@ -74,8 +77,11 @@ async function exportEntries(title, found) {
     const rows = asTable(entries, { columns: form === "columns", delimiter, bom: form === "columns" || undefined });
     saveFile(new Blob(rows, { type: "text/csv" }), delimiter === "\t" ? "kvstore.tsv" : "kvstore.csv");
   }
+  if (changedKey !== null) {
+    throw new Error(`The file was saved, but it may match no single moment, because the key ${JSON.stringify(changedKey)} changed during the export. Pause the programs that write there, or use a backup.`);
+  }
   tell(`${counted(entries.length + collections.length, "entry", "entries")} exported.`);
 }
 
-export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${escapeName(prefix)}”` : "Export all keys", api.entriesBelow(prefix));
-export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, api.entriesOf(keys));
+export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${escapeName(prefix)}”` : "Export all keys", () => api.entriesBelow(prefix));
+export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, () => api.entriesOf(keys));

@@ -3,6 +3,7 @@
 
 mod access;
 mod collections;
+mod export_changes;
 mod field_ttls;
 mod job_queues;
 mod list;
