@@ -31,6 +31,7 @@ pub struct Changes {
     keys_only: bool,
     cursor: Option<String>,
     from_beginning: bool,
+    waits: bool,
     is_current: bool,
     is_reset: bool,
     backoff: Backoff,
@@ -72,6 +73,7 @@ impl Client {
             keys_only,
             cursor,
             from_beginning: false,
+            waits: true,
             is_current: false,
             is_reset: false,
             backoff: Backoff::default(),
@@ -86,6 +88,12 @@ impl Changes {
     #[must_use]
     pub fn from_beginning(self) -> Self {
         Self { from_beginning: true, ..self }
+    }
+
+    /// Makes each call return at once, even if there are no changes.
+    #[must_use]
+    pub fn without_waiting(self) -> Self {
+        Self { waits: false, ..self }
     }
 
     /// Returns whether a reader created with [`from_beginning`](Self::from_beginning) had caught up
@@ -149,7 +157,10 @@ impl Changes {
         // timeout.
         let wait = (self.client.timeout.as_secs() / 2).clamp(1, CLIENT_CHANGES_WAIT_SECONDS_MAX);
 
-        let mut query = vec![("wait", wait.to_string())];
+        let mut query = Vec::new();
+        if self.waits {
+            query.push(("wait", wait.to_string()));
+        }
         if let Some(prefix) = &self.prefix {
             query.push(("prefix", prefix.clone()));
         }

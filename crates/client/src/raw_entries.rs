@@ -58,12 +58,20 @@ impl<'a> PageEntry<'a> {
         out.extend_from_slice(after.as_bytes());
     }
 
+    /// Returns the entry's fields as raw JSON.
+    ///
+    /// # Errors
+    /// Fails if the JSON is not a valid entry.
+    pub fn fields(&self) -> Result<WireEntry<'a>, ClientError> {
+        parse(self.json)
+    }
+
     /// Returns the entry's key.
     ///
     /// # Errors
     /// Fails if the JSON is not a valid entry.
     pub fn key(&self) -> Result<Key, ClientError> {
-        parse_key(&parse(self.json)?)
+        parse_key(&self.fields()?)
     }
 
     /// Splits the entry around its value if the entry contains a line break. JSON that is not an
@@ -73,7 +81,6 @@ impl<'a> PageEntry<'a> {
             return None;
         }
 
-        let entry: WireEntry<'_> = parse(self.json).ok()?;
-        split_around_value(self.json, entry.value?)
+        split_around_value(self.json, self.fields().ok()?.value?)
     }
 }

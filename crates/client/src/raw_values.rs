@@ -44,7 +44,13 @@ impl RawValues<'_> {
     }
 }
 
-impl PageValue<'_> {
+impl<'a> PageValue<'a> {
+    /// Returns all fields of the item's entry as raw JSON.
+    #[must_use]
+    pub const fn fields(&self) -> &WireEntry<'a> {
+        self.entry
+    }
+
     /// Returns the item's key.
     ///
     /// # Errors

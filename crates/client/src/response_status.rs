@@ -127,8 +127,12 @@ impl BufferedResponse {
     /// Returns `None` if `Retry-After` is not a date, or if that date has passed.
     fn seconds_until_retry_date(&self) -> Option<u64> {
         let retry_at = self.date_header("retry-after")?;
-        let now = self.date_header("date").unwrap_or_else(jiff::Timestamp::now);
-        u64::try_from(retry_at.as_second() - now.as_second()).ok()
+        u64::try_from(retry_at.as_second() - self.sent_at().as_second()).ok()
+    }
+
+    /// Returns the time of the `Date` header, or else this machine's time.
+    pub(crate) fn sent_at(&self) -> jiff::Timestamp {
+        self.date_header("date").unwrap_or_else(jiff::Timestamp::now)
     }
 
     fn date_header(&self, name: &str) -> Option<jiff::Timestamp> {

@@ -74,8 +74,8 @@ pub(crate) const HEALTH_HELP: &str = "Exit codes: 0 the node is healthy; 1 the n
 
 /// Exit codes of `import` and `export`.
 pub(crate) const TRANSFER_HELP: &str = "Exit codes: 0 success; 2 invalid usage, a rejected \
-    request, or entries that could not be read, written or stored; 7 the server is unreachable; \
-    130 interrupted by a signal.";
+    request, entries that could not be read, written or stored, or keys that changed during an \
+    export; 7 the server is unreachable; 130 interrupted by a signal.";
 
 /// Exit codes of `cluster`.
 pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 success; 1 `status` found no leader, or \

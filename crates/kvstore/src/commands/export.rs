@@ -30,9 +30,11 @@ const INTERNAL_SERVER_ERROR: u16 = 500;
 ///
 /// Each NDJSON line has a `key` and a `value`, plus `expires_at` for entries that expire. A binary
 /// value has `"encoding": "base64"`. So does a JSON document with a line break, even just a final
-/// one, unless you pass `--compact`. The export reads the keys in pages. Each page is consistent, but
-/// the export as a whole is not a snapshot. It includes every key that exists for the whole duration
-/// of the export.
+/// one, unless you pass `--compact`.
+///
+/// Exit code 0 means that the output has all data of the range as it was at one moment. If a key has
+/// changed since it was read, or if the format cannot hold some data, the command keeps the output
+/// and exits with 2.
 ///
 /// Lists, sets, sorted sets and streams that have grown past 128 elements or 4 KiB are exported
 /// last, as lines with an `append` field. CSV cannot hold these large collections, so a CSV export
@@ -101,6 +103,13 @@ pub(super) struct ExportCommand {
     /// it has skipped nothing, it exits with code 0.
     #[arg(long)]
     skip_unreadable: bool,
+
+    /// Accept output that may match no single moment because keys change during the export
+    ///
+    /// The output still has every key that exists for the whole export. It can lack a key that is
+    /// renamed or an element that is moved, and can have only some writes of a batch.
+    #[arg(long)]
+    allow_changes: bool,
 
     /// Resume an interrupted export to the same file
     ///
@@ -181,6 +190,7 @@ impl ExportCommand {
             compact: self.compact,
             with_metadata: self.with_metadata,
             skip_unreadable: self.skip_unreadable,
+            allow_changes: self.allow_changes,
             resume: self.resume,
             force: self.force,
             dry_run: self.dry_run,
@@ -205,11 +215,8 @@ impl ExportCommand {
         let done = if self.dry_run { "would be exported" } else { "exported" };
         self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
 
-        ensure!(
-            !exported.has_skipped(),
-            "the export is incomplete because it skipped unreadable data; recover that data from a \
-             backup"
-        );
+        let problems = problems(exported);
+        ensure!(problems.is_empty(), "{}", problems.join(". In addition, "));
         Ok(Exit::Ok)
     }
 
@@ -236,6 +243,27 @@ impl ExportCommand {
             self.progress
         }
     }
+}
+
+/// Returns the reasons why a finished export is not an exact copy of its range.
+fn problems(exported: &ExportOutput) -> Vec<String> {
+    let mut problems: Vec<_> =
+        exported.losses().map(|loss| format!("the export is incomplete: {loss}")).collect();
+    if exported.has_skipped() {
+        problems.push(
+            "the export is incomplete because it skipped unreadable data; recover that data from a \
+             backup"
+                .to_owned(),
+        );
+    }
+    if let Some(key) = exported.changed_key() {
+        problems.push(format!(
+            "the export may match no single moment, because the key {key:?} changed while it ran; \
+             pause the programs that write to the range, use `kvstore backup` (or `pg_dump` on \
+             PostgreSQL) instead, or accept such changes with --allow-changes"
+        ));
+    }
+    problems
 }
 
 /// Suspends a failed export and adds its state to the error. An error about a closed pipe is

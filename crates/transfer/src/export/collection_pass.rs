@@ -11,6 +11,7 @@ use tokio::task::spawn_blocking;
 use super::{
     collection_lines::CollectionStatus,
     collections::CollectionReader,
+    consistency::LedgerRecord,
     deferred_keys::DeferredItem,
     monitor::RequestOutcome,
     paging::{PageFetcher, PassOutcome, WRITER_FAILED},
@@ -82,7 +83,9 @@ async fn write_collection(
         if status == CollectionStatus::KeptChanging {
             sink.defer_key(key)?;
         }
-        let writing = spawn_blocking(move || sink.write_collection(lines));
+        let is_done = matches!(status, CollectionStatus::Exported | CollectionStatus::Omitted);
+        let record = is_done.then(|| LedgerRecord::of_deferred(key.clone(), reader.take_fields()));
+        let writing = spawn_blocking(move || sink.write_collection(lines, record.as_ref()));
         sink = writing.await.context(WRITER_FAILED)??;
 
         match status {

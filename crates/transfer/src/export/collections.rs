@@ -15,6 +15,7 @@ use kvstore_types::{CollectionKind, Key, Projection, Revision, limits::ELEMENTS_
 use super::{
     chunk::UnresumableError,
     collection_lines::{CollectionEncoder, CollectionLines, CollectionStatus, PagePosition},
+    consistency::Fingerprint,
     entry_format::ExportEntryFormat,
     line::INVALID_ENTRY,
     salvage::{Salvage, is_unreadable},
@@ -36,6 +37,8 @@ pub(super) struct CollectionReader<'a> {
     /// The number of elements that the current attempt has read or skipped. A salvage uses it as
     /// the position from which it searches for a readable element, and in its reports.
     elements_passed: u64,
+    /// The fields that the current attempt has read, if the collection is a hash.
+    fields: Fingerprint,
 }
 
 #[derive(serde::Deserialize)]
@@ -59,7 +62,7 @@ enum AttemptStep {
 }
 
 impl<'a> CollectionReader<'a> {
-    pub(super) const fn new(
+    pub(super) fn new(
         client: &'a Client,
         outage: &'a OutageTracker,
         key: Key,
@@ -75,7 +78,13 @@ impl<'a> CollectionReader<'a> {
             attempt: None,
             salvage,
             elements_passed: 0,
+            fields: Fingerprint::default(),
         }
+    }
+
+    /// Returns the fingerprint of the exported fields. It is empty unless the key has held a hash.
+    pub(super) fn take_fields(&mut self) -> Fingerprint {
+        std::mem::take(&mut self.fields)
     }
 
     /// Returns the lines for the next page.
@@ -119,9 +128,10 @@ impl<'a> CollectionReader<'a> {
         self.failed_attempts < EXPORT_COLLECTION_ATTEMPTS_MAX
     }
 
-    const fn abandon_attempt(&mut self) {
+    fn abandon_attempt(&mut self) {
         self.failed_attempts += 1;
         self.elements_passed = 0;
+        self.fields = Fingerprint::default();
     }
 
     /// Returns a line that deletes the key, because the lines of an abandoned attempt are already
@@ -266,6 +276,9 @@ impl<'a> CollectionReader<'a> {
         position: PagePosition,
     ) -> anyhow::Result<CollectionLines> {
         self.elements_passed += page.elements.len() as u64;
+        if page.kind == CollectionKind::Hash {
+            self.fields.add_elements(&page.elements, expires_at.as_deref())?;
+        }
         let lines = self.encoder.encode_page(&page, expires_at.as_deref(), position)?;
 
         let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;

@@ -16,7 +16,7 @@ use std::{
     fs::{File, OpenOptions},
     io,
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, ensure};
@@ -113,16 +113,21 @@ impl DeferredKeys {
         let file = match (self.file.take(), &self.path) {
             (Some(file), _) => file,
             (None, None) => tempfile::tempfile()?,
-            // Do not follow a symbolic link, because it could point to an unrelated file.
-            (None, Some(path)) => OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .mode(0o600)
-                .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-                .open(path)?,
+            (None, Some(path)) => open_private_file(path)?,
         };
         Ok(self.file.insert(file))
     }
+}
+
+/// Opens or creates a file with key names, which only its owner may read.
+pub(super) fn open_private_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        // Do not follow a symbolic link, because it could point to an unrelated file.
+        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+        .open(path)
 }

@@ -17,13 +17,13 @@ use crate::{
 };
 
 const NOT_IN_CSV: &str = "the store has libraries of Redis functions, which CSV cannot hold; use \
-    --format ndjson to keep them";
+    --format ndjson to keep them, or export a range with --prefix, --start or --end";
 
 pub(super) async fn write_libraries(
     fetcher: &mut PageFetcher<'_>,
-    sink: ExportSink,
+    mut sink: ExportSink,
 ) -> anyhow::Result<(ExportSink, PassOutcome)> {
-    let RequestOutcome::Finished(libraries) = fetch(fetcher).await? else {
+    let RequestOutcome::Finished(libraries) = fetch(fetcher, &mut sink).await? else {
         return Ok((sink, PassOutcome::Interrupted));
     };
     if libraries.is_empty() {
@@ -33,7 +33,7 @@ pub(super) async fn write_libraries(
     let count = libraries.len() as u64;
     let lines = match &*sink.format() {
         ExportEntryFormat::Csv(_) => {
-            fetcher.monitor.warn(NOT_IN_CSV);
+            sink.record_loss(NOT_IN_CSV.to_owned());
             return Ok((sink, PassOutcome::Complete));
         }
         ExportEntryFormat::Resp(_) => as_commands(&libraries),
@@ -44,9 +44,10 @@ pub(super) async fn write_libraries(
     Ok((writing.await.context(WRITER_FAILED)??, PassOutcome::Complete))
 }
 
-/// Returns the libraries, or none after reporting why they are left out.
+/// Returns the libraries, or none after recording why they are left out.
 async fn fetch(
     fetcher: &mut PageFetcher<'_>,
+    sink: &mut ExportSink,
 ) -> anyhow::Result<RequestOutcome<Vec<ServerLibrary>>> {
     let PageFetcher { client, outage, monitor, salvage, .. } = fetcher;
     monitor.watch_signals()?;
@@ -59,9 +60,9 @@ async fn fetch(
     };
 
     match salvage {
-        _ if is_blocked(&error) => monitor.warn(&format!(
+        _ if is_blocked(&error) => sink.record_loss(format!(
             "any libraries of Redis functions are left out, because POST /kv-store/v1/redis/ is \
-             not allowed: {error}"
+             not allowed ({error}); allow it, or export a range with --prefix, --start or --end"
         )),
         // A Redis command reports corrupt data with the same status as any other permanent error.
         Some(salvage) if !error.is_retryable() => salvage.report("the function libraries"),
@@ -70,8 +71,8 @@ async fn fetch(
     Ok(RequestOutcome::Finished(Vec::new()))
 }
 
-/// Returns whether a proxy has refused the request. A proxy that allows only GET has never stopped
-/// an export, and the server accepts every token that could list the keys.
+/// Returns whether a proxy has refused the request, as one that allows only GET does. The server
+/// accepts every token that could list the keys.
 const fn is_blocked(error: &ClientError) -> bool {
     const FORBIDDEN: u16 = 403;
     const METHOD_NOT_ALLOWED: u16 = 405;

@@ -9,6 +9,8 @@
 //! 4. If the range is the whole store, it writes the libraries of Redis functions, which come last
 //!    for the same reason.
 //!
+//! It then checks that the output matches a single moment ([`consistency`]).
+//!
 //! The progress is saved in a checkpoint, so that an interrupted export can be resumed.
 
 mod chunk;
@@ -16,6 +18,7 @@ mod collection_lines;
 mod collection_pass;
 mod collections;
 mod columns;
+mod consistency;
 mod csv_layout;
 mod deferred_keys;
 mod destination;
@@ -41,6 +44,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kvstore_client::Client;
+use kvstore_types::Key;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -48,10 +52,11 @@ use self::{
     chunk::UnresumableError,
     collection_pass::write_collections,
     columns::ExportColumns,
+    consistency::{ExportedRange, FeedFollower, Ledger, find_changed_key},
     deferred_keys::DeferredKeys,
     library_pass::write_libraries,
-    monitor::ExportMonitor,
-    paging::PageFetcher,
+    monitor::{ExportMonitor, RequestOutcome},
+    paging::{PageFetcher, WRITER_FAILED},
     partial_file::PartialFile,
     salvage::Salvage,
     sink::ExportSink,
@@ -100,48 +105,93 @@ impl ExportOptions {
             ExportMonitor::new(frontend, progress, Arc::clone(&checkpoint), partial_file.clone());
         let mut fetcher = PageFetcher { client, query, outage, monitor, salvage };
 
-        let deferred_keys =
-            DeferredKeys::new(partial_file.as_deref().map(PartialFile::deferred_keys_path));
-        let result = self.run_passes(&mut fetcher, target, checkpoint, deferred_keys).await;
+        let result =
+            self.write_and_check(&mut fetcher, target, checkpoint, partial_file.as_deref()).await;
+        let (result, changed_key) = match result {
+            Ok(ExportEnd::Complete { changed_key }) => (Ok(PassOutcome::Complete), changed_key),
+            Ok(ExportEnd::Interrupted) => (Ok(PassOutcome::Interrupted), None),
+            Err(error) => (Err(error), None),
+        };
 
         let is_unresumable = result.as_ref().is_err_and(anyhow::Error::is::<UnresumableError>);
         let checkpoint = fetcher.monitor.end().await;
-        Ok((result, ExportOutput { checkpoint, partial_file, is_unresumable }))
+        Ok((result, ExportOutput { checkpoint, partial_file, is_unresumable, changed_key }))
     }
 
-    async fn run_passes(
+    async fn write_and_check(
         &self,
         fetcher: &mut PageFetcher<'_>,
         target: ExportTarget,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
-        deferred_keys: DeferredKeys,
-    ) -> anyhow::Result<PassOutcome> {
+        partial_file: Option<&PartialFile>,
+    ) -> anyhow::Result<ExportEnd> {
         // The header precedes all rows, so the columns need a pass of their own.
         let needs_column_pass = self.columns && checkpoint.lock().columns.is_none();
         if needs_column_pass {
             let (columns, outcome) =
                 fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?;
             if outcome == PassOutcome::Interrupted {
-                return Ok(outcome);
+                return Ok(ExportEnd::Interrupted);
             }
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
 
-        let output_format = self.output_format(checkpoint.lock().columns.clone());
-        let has_written_collections = checkpoint.lock().deferred_next > 0;
-        let has_written_libraries = checkpoint.lock().has_written_libraries;
-        let mut sink = ExportSink::new(
+        let start = checkpoint.lock().clone();
+        let mut ledger = None;
+        if self.checks_changes() {
+            let path = partial_file.map(PartialFile::ledger_path);
+            ledger = Some(Ledger::open(path.as_deref(), start.ledger_end)?);
+        }
+        let sink = ExportSink::new(
             fetcher.client.clone(),
             ChunkWriter::new(target, self.compression()),
-            output_format,
-            checkpoint,
-            deferred_keys,
+            self.output_format(start.columns.clone()),
+            Arc::clone(&checkpoint),
+            DeferredKeys::new(partial_file.map(PartialFile::deferred_keys_path)),
+            ledger,
         );
 
+        // The feed cannot tell a resumed export what was written before.
+        let range = ExportedRange::new(fetcher, self.page_query(None));
+        let mut feed = None;
+        if self.checks_changes() && start.ledger_end == 0 {
+            fetcher.monitor.watch_signals()?;
+            match fetcher.monitor.run(async { Ok(range.follow_feed().await) }).await? {
+                RequestOutcome::Finished(follower) => feed = follower,
+                RequestOutcome::Interrupted => return Ok(ExportEnd::Interrupted),
+            }
+        }
+
+        let passes = self.run_passes(fetcher, sink, &start);
+        let (sink, outcome) = FeedFollower::follow_during(feed.as_mut(), passes).await?;
+        let ledger = spawn_blocking(move || sink.finish()).await.context(WRITER_FAILED)??;
+        if outcome == PassOutcome::Interrupted {
+            return Ok(ExportEnd::Interrupted);
+        }
+
+        // An export that has skipped unreadable data fails anyway, and a listing would fail too.
+        let has_skipped = checkpoint.lock().has_skipped;
+        let (Some(ledger), false) = (ledger, has_skipped) else {
+            return Ok(ExportEnd::Complete { changed_key: None });
+        };
+        Ok(match fetcher.monitor.run(find_changed_key(&range, feed, ledger)).await? {
+            RequestOutcome::Finished(changed_key) => ExportEnd::Complete { changed_key },
+            RequestOutcome::Interrupted => ExportEnd::Interrupted,
+        })
+    }
+
+    /// Runs the passes that write the output, from the checkpoint `start`.
+    async fn run_passes(
+        &self,
+        fetcher: &mut PageFetcher<'_>,
+        mut sink: ExportSink,
+        start: &ExportCheckpoint,
+    ) -> anyhow::Result<(ExportSink, PassOutcome)> {
         // Ordinary entries must precede the collections. If a resumed export has already written a
         // collection or a library, do not list the range again, because it may contain new keys.
+        let has_written_collections = start.deferred_next > 0;
         let mut outcome = PassOutcome::Complete;
-        if !has_written_collections && !has_written_libraries {
+        if !has_written_collections && !start.has_written_libraries {
             (sink, outcome) = fetcher.for_each_page(sink, ExportSink::write_page).await?;
         }
 
@@ -155,14 +205,16 @@ impl ExportOptions {
         if outcome == PassOutcome::Complete {
             (sink, outcome) = write_collections(fetcher, sink).await?;
         }
-        if outcome == PassOutcome::Complete && self.is_whole_store() && !has_written_libraries {
+        if outcome == PassOutcome::Complete && self.is_whole_store() && !start.has_written_libraries
+        {
             (sink, outcome) = write_libraries(fetcher, sink).await?;
         }
-
-        for warning in sink.warnings() {
-            fetcher.monitor.warn(&warning);
-        }
-        spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
-        Ok(outcome)
+        Ok((sink, outcome))
     }
+}
+
+/// How an export has ended, if it has not failed.
+enum ExportEnd {
+    Complete { changed_key: Option<Key> },
+    Interrupted,
 }

@@ -118,10 +118,6 @@ impl<'a> ExportMonitor<'a> {
         save_task.await.context("the thread that saves the export state failed")?
     }
 
-    pub(super) fn warn(&self, text: &str) {
-        self.progress.message_sink().show(text);
-    }
-
     /// Finishes the progress display and returns the final checkpoint.
     pub(super) async fn end(mut self) -> ExportCheckpoint {
         // Ignore a failed checkpoint, because the caller saves another one if the export is

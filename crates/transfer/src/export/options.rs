@@ -36,6 +36,8 @@ pub struct ExportOptions {
     pub with_metadata: bool,
     /// Leaves out the data that the server cannot read, and reports it.
     pub skip_unreadable: bool,
+    /// Does not check that the output matches a single moment.
+    pub allow_changes: bool,
     /// Continues an interrupted export to the same file.
     pub resume: bool,
     /// Replaces an existing file.
@@ -82,6 +84,11 @@ impl ExportOptions {
     /// Returns whether the output is standard output.
     pub fn to_stdout(&self) -> bool {
         self.file.as_ref().is_none_or(|file| file.as_os_str() == "-")
+    }
+
+    /// Returns whether the output must match a single moment. A dry run has no output.
+    pub(super) const fn checks_changes(&self) -> bool {
+        !self.allow_changes && !self.dry_run
     }
 
     pub(super) fn is_whole_store(&self) -> bool {
@@ -140,6 +147,7 @@ impl ExportOptions {
             compression: self.compression().as_str().to_owned(),
             is_table: self.format == ExportFormat::Csv,
             layout: self.layout_flags(),
+            allows_changes: self.allow_changes,
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use kvstore_types::Key;
+
 use super::{partial_file::PartialFile, state::ExportCheckpoint};
 
 /// The output of an export that has stopped writing.
@@ -10,6 +12,7 @@ pub struct ExportOutput {
     pub(super) partial_file: Option<Arc<PartialFile>>,
     /// Whether the export failed in a way that resuming cannot fix.
     pub(super) is_unresumable: bool,
+    pub(super) changed_key: Option<Key>,
 }
 
 impl ExportOutput {
@@ -21,6 +24,16 @@ impl ExportOutput {
     /// Returns whether unreadable data has been left out.
     pub const fn has_skipped(&self) -> bool {
         self.checkpoint.has_skipped
+    }
+
+    /// Describes each kind of readable data that has been left out.
+    pub fn losses(&self) -> impl Iterator<Item = &str> {
+        self.checkpoint.losses.iter().map(String::as_str)
+    }
+
+    /// Returns a key that has changed during the export, if the output may match no single moment.
+    pub const fn changed_key(&self) -> Option<&Key> {
+        self.changed_key.as_ref()
     }
 
     /// Gives the partial file its final name.

@@ -2,7 +2,7 @@
 //! hashes that the server stores in pages.
 
 use kvstore_client::{Client, ClientError, PageEntry, PageValue};
-use kvstore_types::{Key, limits::HASH_CONVERTED_FIELDS_MAX};
+use kvstore_types::{Key, WireEntry, limits::HASH_CONVERTED_FIELDS_MAX};
 use tokio::runtime::Handle;
 
 use super::entry_format::ExportEntryFormat;
@@ -14,6 +14,8 @@ pub(super) trait PageItem {
     fn write_line(&self, out: &mut Vec<u8>);
 
     fn parse_key(&self) -> Result<Key, ClientError>;
+
+    fn entry(&self) -> Result<WireEntry<'_>, ClientError>;
 }
 
 impl PageItem for PageEntry<'_> {
@@ -24,6 +26,10 @@ impl PageItem for PageEntry<'_> {
     fn parse_key(&self) -> Result<Key, ClientError> {
         self.key()
     }
+
+    fn entry(&self) -> Result<WireEntry<'_>, ClientError> {
+        self.fields()
+    }
 }
 
 impl PageItem for PageValue<'_> {
@@ -33,6 +39,10 @@ impl PageItem for PageValue<'_> {
 
     fn parse_key(&self) -> Result<Key, ClientError> {
         self.key()
+    }
+
+    fn entry(&self) -> Result<WireEntry<'_>, ClientError> {
+        Ok(*self.fields())
     }
 }
 

@@ -8,7 +8,10 @@
 //!    `write_collection`.
 //! 3. It passes any libraries of Redis functions to `write_libraries`, and calls `finish`.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use kvstore_client::{Client, RawPage};
 use kvstore_types::Key;
@@ -17,6 +20,7 @@ use parking_lot::Mutex;
 use super::{
     chunk::PendingChunk,
     collection_lines::{CollectionLines, CollectionStatus},
+    consistency::{Ledger, LedgerRecord},
     deferred_keys::{DeferredItem, DeferredKeys},
     entry_format::ExportEntryFormat,
     page_item::{PageItem, PagedHashDetector},
@@ -32,6 +36,10 @@ pub(super) struct ExportSink {
     chunk: PendingChunk,
     queue: DeferredKeys,
     current_deferred: DeferredProgress,
+    /// Set unless changes during the export are allowed.
+    ledger: Option<Ledger>,
+    /// The losses that the format does not count, such as those before the export was resumed.
+    other_losses: BTreeSet<String>,
 }
 
 /// The progress of the deferred item that is being written. It is applied to the checkpoint only
@@ -52,7 +60,9 @@ impl ExportSink {
         format: ExportEntryFormat,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         queue: DeferredKeys,
+        ledger: Option<Ledger>,
     ) -> Self {
+        let other_losses = checkpoint.lock().losses.clone();
         let format = Arc::new(format);
         let mut chunk = PendingChunk::new(client, Arc::clone(&format));
         if let ExportEntryFormat::Csv(table) = &*format
@@ -68,6 +78,8 @@ impl ExportSink {
             chunk,
             queue,
             current_deferred: DeferredProgress::default(),
+            ledger,
+            other_losses,
         }
     }
 
@@ -75,12 +87,19 @@ impl ExportSink {
         Arc::clone(&self.format)
     }
 
-    /// Returns a warning for each kind of data that the format could not preserve.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    /// Records that the output lacks the data that `description` names.
+    pub(super) fn record_loss(&mut self, description: String) {
+        self.other_losses.insert(description);
+        self.checkpoint.lock().losses = self.losses();
+    }
+
+    fn losses(&self) -> BTreeSet<String> {
+        let mut losses = self.other_losses.clone();
         match &*self.format {
-            ExportEntryFormat::Resp(writer) => writer.lock().losses.warnings().collect(),
-            _ => self.chunk.losses.warnings().collect(),
+            ExportEntryFormat::Resp(writer) => losses.extend(writer.lock().losses.warnings()),
+            _ => losses.extend(self.chunk.losses.warnings()),
         }
+        losses
     }
 
     pub(super) fn write_page(mut self, page: &RawPage) -> anyhow::Result<Self> {
@@ -104,6 +123,9 @@ impl ExportSink {
 
         while let Some(item) = items.next() {
             self.chunk.add(&item, redis_names, &mut hashes)?;
+            if let Some(ledger) = &mut self.ledger {
+                ledger.add(&LedgerRecord::of_listed(&item.entry()?)?);
+            }
 
             let is_full = self.chunk.bytes() >= self.writer.chunk_bytes();
             let is_last_item = items.peek().is_none();
@@ -125,6 +147,7 @@ impl ExportSink {
         if !chunk.deferred_lines.is_empty() {
             deferred_end = self.queue.write_lines(deferred_end, &chunk.deferred_lines)?;
         }
+        let ledger_end = self.ledger.as_mut().map_or(Ok(0), Ledger::write_block)?;
         let file_bytes = self.writer.write(&chunk.lines)?;
 
         let mut checkpoint = self.checkpoint.lock();
@@ -133,6 +156,8 @@ impl ExportSink {
         checkpoint.file_bytes += file_bytes;
         checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
         checkpoint.deferred_end = deferred_end;
+        checkpoint.ledger_end = ledger_end;
+        checkpoint.losses = self.losses();
 
         self.chunk.clear();
         Ok(())
@@ -173,8 +198,18 @@ impl ExportSink {
     }
 
     /// Writes lines of the current collection as one chunk. The checkpoint covers the collection
-    /// only when it is complete, so a resumed export reads it from the start.
-    pub(super) fn write_collection(mut self, page: CollectionLines) -> anyhow::Result<Self> {
+    /// only when it is complete, so a resumed export reads it from the start. The last lines of a
+    /// collection come with its record.
+    pub(super) fn write_collection(
+        mut self,
+        page: CollectionLines,
+        record: Option<&LedgerRecord>,
+    ) -> anyhow::Result<Self> {
+        let mut ledger_end = self.checkpoint.lock().ledger_end;
+        if let (Some(ledger), Some(record)) = (&mut self.ledger, record) {
+            ledger.add(record);
+            ledger_end = ledger.write_block()?;
+        }
         let lines = self.format.convert_collection(page.lines)?;
         self.current_deferred.file_bytes += self.writer.write(&lines)?;
 
@@ -188,6 +223,8 @@ impl ExportSink {
         if page.status != CollectionStatus::Unfinished {
             checkpoint.file_bytes += self.current_deferred.file_bytes;
             checkpoint.deferred_next = self.current_deferred.next_offset;
+            checkpoint.ledger_end = ledger_end;
+            checkpoint.losses = self.losses();
         }
         drop(checkpoint);
 
@@ -208,8 +245,8 @@ impl ExportSink {
         Ok(self)
     }
 
-    /// Writes any buffered lines and syncs the output.
-    pub(super) fn finish(mut self) -> anyhow::Result<()> {
+    /// Writes any buffered lines, syncs the output, and returns the ledger.
+    pub(super) fn finish(mut self) -> anyhow::Result<Option<Ledger>> {
         // Every page ends with a chunk, so only the CSV header of an empty export can be left.
         if !self.chunk.lines.is_empty() {
             self.write_chunk(None)?;
@@ -221,6 +258,7 @@ impl ExportSink {
             self.checkpoint.lock().file_bytes = frame_bytes;
         }
 
-        self.writer.finish()
+        self.writer.finish()?;
+        Ok(self.ledger)
     }
 }

@@ -1,7 +1,10 @@
 //! The saved state of an export, which records its parameters and progress so that an interrupted
 //! export can be resumed.
 //!
-//! The keys of the deferred collections wait in a separate file (`deferred_keys.rs`).
+//! The keys of the deferred collections (`deferred_keys.rs`) and the revisions of the exported keys
+//! (`consistency/ledger.rs`) are in separate files.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
 use kvstore_types::Key;
@@ -9,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// Everything that is needed to resume an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,7 @@ pub(super) struct ExportPlan {
     pub(super) is_table: bool,
     /// The formatting options, in command-line syntax.
     pub(super) layout: String,
+    pub(super) allows_changes: bool,
 }
 
 /// The progress of an export, covering only completely written chunks.
@@ -54,6 +58,10 @@ pub(super) struct ExportCheckpoint {
     pub(super) deferred_end: u64,
     /// The offset of the first deferred key whose collection has not been written.
     pub(super) deferred_next: u64,
+    /// The length of the ledger.
+    pub(super) ledger_end: u64,
+    /// A description of each kind of readable data that has been left out.
+    pub(super) losses: BTreeSet<String>,
     /// Whether unreadable data has been left out.
     pub(super) has_skipped: bool,
     /// Whether the file has the libraries of Redis functions, which are its last lines.
@@ -129,6 +137,9 @@ impl std::fmt::Display for ExportPlan {
             f.write_str(" --format csv")?;
         }
         f.write_str(&self.layout)?;
+        if self.allows_changes {
+            f.write_str(" --allow-changes")?;
+        }
         if self.compression != "none" {
             write!(f, ", with {}", self.compression)?;
         }

@@ -242,8 +242,9 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
             .expect("a count");
         assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{stderr}");
         let expected = format!(
-            "code 2\n{name}.export-state\n{name}.part\n{counted} read: {counted} would be stored, \
-             0 had expired, 0 can't be stored\ncode 2\n12000 entries exported\ncode 0\n{name}\n"
+            "code 2\n{name}.export-state\n{name}.export-state.revisions\n{name}.part\n{counted} \
+             read: {counted} would be stored, 0 had expired, 0 can't be stored\ncode 2\n12000 \
+             entries exported\ncode 0\n{name}\n"
         );
         assert_eq!(stdout, expected, "{stderr}");
         assert!(
@@ -268,6 +269,24 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
     server.stop();
 }
 
+#[test]
+fn resumed_export_keeps_its_file_but_fails_if_an_exported_key_has_changed() {
+    let dir = TempDir::new().expect("a directory");
+    let server = large_server(&dir);
+    for (write, key) in
+        [("put k00001 new", "k00001"), ("delete k00002", "k00002"), ("put a 1", "a")]
+    {
+        let script = format!(
+            "$K export all; $K {write} >/dev/null; mount -o remount,size=64m \"$PWD\"; $K export all \
+             --resume >/dev/null; echo code $?; ls -A"
+        );
+        let output = run_on_small_disk(&dir, &server, &script);
+        let stderr = text(&output.stderr);
+        assert_eq!(expect_exit(&output, 0), "code 2\nall\n", "{stderr}");
+        assert!(stderr.contains(&format!("the key \"{key}\" changed")), "{stderr}");
+    }
+}
+
 /// Resuming with different options would silently mix the entries of two exports in one file.
 #[test]
 fn export_cannot_be_resumed_with_different_options() {
@@ -285,7 +304,10 @@ fn export_cannot_be_resumed_with_different_options() {
     let stderr = text(&output.stderr);
     assert_eq!(
         expect_exit(&output, 0),
-        format!("{}all.export-state\nall.part\ncode 2\n", "code 2\n".repeat(6)),
+        format!(
+            "{}all.export-state\nall.export-state.revisions\nall.part\ncode 2\n",
+            "code 2\n".repeat(6)
+        ),
         "{stderr}"
     );
     let url = &server.url;

@@ -325,7 +325,9 @@ fn export_resumes_between_the_postponed_hashes() {
     assert!(text(&output.stderr).contains("cannot write the entries"), "{output:?}");
 
     call(&server, "DELETE kv/?prefix=h", &Value::Null);
-    assert_eq!(export(&server, &[&file, "--with-metadata", "--resume"]), "601 entries exported\n");
+    // The postponed lines need no server, but the export reports that their keys are gone.
+    let resumed = server.client(&["export", &file, "--with-metadata", "--resume"], b"");
+    assert_eq!(expect_exit(&resumed, 2), "601 entries exported\n");
     assert!(fs::read_to_string(file).expect("the export") == complete);
 }
 

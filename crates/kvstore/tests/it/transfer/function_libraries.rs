@@ -76,7 +76,7 @@ fn partial_transfers_leave_libraries_out() {
     for range in ["--prefix", "--start", "--end"] {
         assert_eq!(export(&source, &[range, "k"]).lines().count(), 1, "{range}");
     }
-    assert!(cli(&source, "export --format csv", 0).contains("which CSV cannot hold"));
+    assert!(cli(&source, "export --format csv", 2).contains("which CSV cannot hold"));
 
     let (target, _dir) = start(&[]);
     let output = target.client(&["import", "-", "--prefix", "p:"], export(&source, &[]).as_bytes());

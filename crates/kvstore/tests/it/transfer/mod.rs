@@ -4,6 +4,7 @@ mod collections;
 mod csv_files;
 mod django;
 mod export;
+mod export_changes;
 mod field_ttl_exports;
 mod function_libraries;
 mod import;

@@ -137,7 +137,7 @@ impl Watcher {
         // Only a client that has requested a listing is told when it is current.
         let mut last_record = None;
         if self.query.from_beginning {
-            match self.service.last_record().await {
+            match self.last_record_for(deadline).await {
                 Ok(record) => last_record = Some(record),
                 // A client that waits for changes also waits for the store to recover.
                 Err(error) if error.is_retryable() && Instant::now() < deadline => {}
@@ -149,6 +149,16 @@ impl Watcher {
         let mut page = ChangesPage::empty(cursor.clone());
         page.add_changes(changes, last_record);
         Ok(page)
+    }
+
+    /// Returns the record at which the client is current. A client that does not wait asks about the
+    /// present, and may have read from a node that is ahead of this one.
+    async fn last_record_for(&self, deadline: Instant) -> Result<u64, ServiceError> {
+        if Instant::now() < deadline {
+            self.service.last_record().await
+        } else {
+            self.service.last_committed_record().await
+        }
     }
 
     /// Adds the entries that follow the `known` keys to `page`, and advances its cursor past them.

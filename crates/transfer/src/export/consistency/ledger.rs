@@ -1,0 +1,165 @@
+//! Records the revision and the fingerprint of each exported key.
+//!
+//! The records are kept in a file, so that memory use does not depend on their number and a resumed
+//! export still has them. The file consists of blocks of records, each of which starts with its
+//! length as a big-endian `u32`. The records of the listing are in key order.
+
+use std::{
+    io::{Read, Seek, SeekFrom, Write},
+    path::Path,
+};
+
+use anyhow::{Context, bail, ensure};
+use kvstore_types::{
+    Key, Revision, WireEntry,
+    encoding::{Reader as _, Writer as _},
+};
+
+use super::{
+    fingerprint::Fingerprint,
+    listed_entry::{ListedEntry, ListedFields},
+};
+use crate::{export::deferred_keys::open_private_file, limits::EXPORT_LEDGER_MEMORY_BYTES_MAX};
+
+const UNWRITABLE: &str = "cannot save the revisions of the exported keys next to the output file, \
+    or in TMPDIR if there is none; free up disk space there, or pass --allow-changes";
+const UNREADABLE: &str = "cannot read the revisions of the exported keys; start over with --force";
+
+/// What the export has written for one key.
+pub(in crate::export) struct LedgerRecord {
+    pub(super) key: Key,
+    pub(super) form: RecordForm,
+    /// The revision that the key was listed with. Only the records of the listing have one.
+    pub(super) revision: Option<Revision>,
+    pub(super) fingerprint: Fingerprint,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordForm {
+    /// The fingerprint has the whole value as one part.
+    Value = 0,
+    /// The fingerprint has the fields of a listed hash.
+    ListedFields = 1,
+    /// A [deferred](crate::export) hash, whose fingerprint follows in a later record.
+    DeferredHash = 2,
+    /// That later record. It has no parts if the hash had disappeared by then.
+    DeferredFields = 3,
+}
+
+impl LedgerRecord {
+    pub(in crate::export) fn of_listed(entry: &WireEntry<'_>) -> anyhow::Result<Self> {
+        let entry = ListedEntry::parse(entry)?;
+        let mut fingerprint = Fingerprint::default();
+        let form = match entry.hash_fields()? {
+            Some(ListedFields::Paged) => RecordForm::DeferredHash,
+            Some(ListedFields::Inline(elements)) => {
+                fingerprint.add_elements(&elements, entry.expires_at.as_deref())?;
+                RecordForm::ListedFields
+            }
+            None => {
+                fingerprint = entry.value_fingerprint()?;
+                RecordForm::Value
+            }
+        };
+        Ok(Self { key: entry.key, form, revision: Some(entry.revision), fingerprint })
+    }
+
+    pub(in crate::export) const fn of_deferred(key: Key, fingerprint: Fingerprint) -> Self {
+        Self { key, form: RecordForm::DeferredFields, revision: None, fingerprint }
+    }
+
+    /// Returns the record that stands for a key that the export has not found.
+    pub(super) fn of_missing(key: Key) -> Self {
+        Self { key, form: RecordForm::Value, revision: None, fingerprint: Fingerprint::default() }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.key.as_bytes());
+        out.push(self.form as u8);
+        out.put_varint(self.revision.map_or(0, |revision| revision.0));
+        self.fingerprint.encode(out);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> anyhow::Result<Self> {
+        let key = Key::from_bytes(bytes.take_bytes()?)?;
+        let form = match bytes.take_u8()? {
+            0 => RecordForm::Value,
+            1 => RecordForm::ListedFields,
+            2 => RecordForm::DeferredHash,
+            3 => RecordForm::DeferredFields,
+            other => bail!("a record has the unknown form {other}"),
+        };
+        let revision = Some(Revision(bytes.take_varint()?)).filter(|revision| revision.0 != 0);
+        Ok(Self { key, form, revision, fingerprint: Fingerprint::decode(bytes)? })
+    }
+}
+
+trait LedgerFile: Read + Write + Seek + Send {}
+
+impl<T: Read + Write + Seek + Send> LedgerFile for T {}
+
+pub(in crate::export) struct Ledger {
+    file: Box<dyn LedgerFile>,
+    /// The offset after the last block. An interrupted export may have left more bytes.
+    end: u64,
+    /// The records that are not in the file yet.
+    pending: Vec<u8>,
+}
+
+impl Ledger {
+    /// Opens the ledger at `path`, whose blocks end at `end`. An export that cannot be resumed has no
+    /// path, and uses a temporary file unless its ledger is small.
+    pub(in crate::export) fn open(path: Option<&Path>, end: u64) -> anyhow::Result<Self> {
+        let mut file: Box<dyn LedgerFile> = match path {
+            Some(path) => Box::new(open_private_file(path).context(UNWRITABLE)?),
+            None => Box::new(tempfile::spooled_tempfile(EXPORT_LEDGER_MEMORY_BYTES_MAX)),
+        };
+        ensure!(file.seek(SeekFrom::End(0)).context(UNREADABLE)? >= end, UNREADABLE);
+        file.seek(SeekFrom::Start(end)).context(UNREADABLE)?;
+        Ok(Self { file, end, pending: Vec::new() })
+    }
+
+    pub(in crate::export) fn add(&mut self, record: &LedgerRecord) {
+        record.encode(&mut self.pending);
+    }
+
+    /// Writes the added records as one block, and returns the offset after it.
+    pub(in crate::export) fn write_block(&mut self) -> anyhow::Result<u64> {
+        let records = std::mem::take(&mut self.pending);
+        let block = [&u32::try_from(records.len())?.to_be_bytes(), records.as_slice()].concat();
+        self.file.write_all(&block).context(UNWRITABLE)?;
+        self.end += block.len() as u64;
+        Ok(self.end)
+    }
+
+    /// Returns the records of the block at `offset`, and advances `offset` to the next block. Returns
+    /// `None` after the last block. Nothing may be written afterward.
+    pub(super) fn read_block(
+        &mut self,
+        offset: &mut u64,
+    ) -> anyhow::Result<Option<Vec<LedgerRecord>>> {
+        if *offset >= self.end {
+            return Ok(None);
+        }
+        self.decode_block(offset).map(Some).context(UNREADABLE)
+    }
+
+    fn decode_block(&mut self, offset: &mut u64) -> anyhow::Result<Vec<LedgerRecord>> {
+        let mut length = [0; 4];
+        self.file.seek(SeekFrom::Start(*offset))?;
+        self.file.read_exact(&mut length)?;
+
+        let block_bytes = u32::from_be_bytes(length);
+        *offset += length.len() as u64 + u64::from(block_bytes);
+        ensure!(*offset <= self.end, "a block is too long");
+        let mut block = vec![0; block_bytes as usize];
+        self.file.read_exact(&mut block)?;
+
+        let mut rest = block.as_slice();
+        let mut records = Vec::new();
+        while !rest.is_empty() {
+            records.push(LedgerRecord::decode(&mut rest)?);
+        }
+        Ok(records)
+    }
+}
