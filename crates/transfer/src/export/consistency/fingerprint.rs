@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
+use crc_fast::CrcAlgorithm;
 use kvstore_types::{
     DecodeError,
     encoding::{Reader as _, Writer as _},
@@ -25,9 +26,9 @@ pub(in crate::export) struct Fingerprint(BTreeMap<Millis, u64>);
 impl Fingerprint {
     /// Returns the fingerprint of a value that expires as a whole.
     pub(super) fn of_value(bytes: &[u8], expires_at: Option<&str>) -> anyhow::Result<Self> {
-        let mut fingerprint = Self::default();
-        fingerprint.add(deadline(expires_at)?, &[bytes]);
-        Ok(fingerprint)
+        // Every exported entry needs this digest. It is never summed, so a checksum is enough.
+        let digest = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, bytes);
+        Ok(Self(BTreeMap::from([(deadline(expires_at)?, digest)])))
     }
 
     /// Adds the elements of a hash, whose key expires at `expires_at`.
@@ -43,7 +44,7 @@ impl Fingerprint {
             let ([name, value], time) = strings.split_first_chunk().context(INVALID_ENTRY)?;
             let field_deadline = time.first().map_or(Ok(NEVER), |time| time.parse());
             let deadline = key_deadline.min(field_deadline.context(INVALID_ENTRY)?);
-            self.add(deadline, &[name.as_bytes(), value.as_bytes()]);
+            self.add_field(deadline, name, value);
         }
         Ok(())
     }
@@ -56,16 +57,16 @@ impl Fingerprint {
         let deadline = deadline(expires_at)?;
         let mut fingerprint = Self::default();
         for (name, value) in fields {
-            fingerprint.add(deadline, &[name.as_bytes(), value.as_bytes()]);
+            fingerprint.add_field(deadline, name, value);
         }
         Ok(fingerprint)
     }
 
-    fn add(&mut self, deadline: Millis, pieces: &[&[u8]]) {
+    fn add_field(&mut self, deadline: Millis, name: &str, value: &str) {
         let mut hasher = blake3::Hasher::new();
-        for piece in pieces {
-            hasher.update(piece).update(&(piece.len() as u64).to_le_bytes());
-        }
+        hasher.update(&(name.len() as u64).to_le_bytes());
+        hasher.update(name.as_bytes());
+        hasher.update(value.as_bytes());
         let [a, b, c, d, e, f, g, h, ..] = *hasher.finalize().as_bytes();
 
         let sum = self.0.entry(deadline).or_default();
