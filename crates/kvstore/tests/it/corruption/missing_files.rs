@@ -21,7 +21,7 @@ fn files(root: &Path, pattern: &str) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("an entry").path()).collect()
 }
 
-/// Damages a directory. Each word of `damage` names files to remove, or to truncate if it has the
+/// Corrupts a directory. Each word of `damage` names files to remove, or to truncate if it has the
 /// form `PATTERN:LENGTH`.
 fn apply(root: &Path, damage: &str) {
     for word in damage.split(' ') {
@@ -171,7 +171,7 @@ fn interrupted_first_startup_of_a_single_node_is_continued() {
     }
 }
 
-/// Version 0.2.0 served without a mark if the disk had no room for its contents.
+/// Version 0.2.0 served without a mark if the disk had no space for its contents.
 #[test]
 fn store_that_could_not_create_its_mark_opens() {
     let data = TempDir::new().expect("a directory");

@@ -123,7 +123,7 @@ fn node_that_hangs_with_a_lock_delays_the_others_only_for_a_while() {
     });
 }
 
-/// The statement's commit may wait for the disk, and other writers would meanwhile take its lock for
+/// The statement's commit may wait for the disk, and other writers would then mistake its lock for
 /// a key lock.
 #[test]
 fn test_for_key_locks_holds_no_lock_until_the_commit() {

@@ -32,8 +32,8 @@ fn second_listing_ignores_the_same_expiries() {
     postgres_with_changes("off", expiries_do_not_count);
 }
 
-/// An export whose output nobody reads yet. It has read the keys that start with `k:a`, but none that
-/// start with `k:z`.
+/// An export that is blocked on its output. It has read the keys that start with `k:a`, but none
+/// that start with `k:z`.
 struct PausedExport {
     child: Child,
     output: Vec<u8>,

@@ -61,7 +61,7 @@ impl WebAccess {
     /// Returns the SQL that ends the access, with an introduction.
     #[must_use]
     pub fn advice(&self) -> String {
-        let first = if self.is_own_role { "give the nodes a role of their own, and " } else { "" };
+        let first = if self.is_own_role { "give the nodes a separate role, and " } else { "" };
         let sql: Vec<_> = self.steps.iter().map(|step| step.sql.as_str()).collect();
         format!("{first}run this as the tables' owner or a superuser: {}", sql.join(" "))
     }

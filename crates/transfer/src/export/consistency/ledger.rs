@@ -25,7 +25,7 @@ const UNWRITABLE: &str = "cannot save the revisions of the exported keys next to
     or in TMPDIR if there is none; free up disk space there, or pass --allow-changes";
 const UNREADABLE: &str = "cannot read the revisions of the exported keys; start over with --force";
 
-/// What the export has written for one key.
+/// The state in which the export has written one key.
 pub(in crate::export) struct LedgerRecord {
     pub(super) key: Key,
     pub(super) form: RecordForm,

@@ -1,8 +1,8 @@
 //! Decides whether a standalone store may start without a valid
 //! [high-water mark](crate::log::wal::mark).
 //!
-//! Without the mark, a log that has lost its end looks complete. A store may therefore lack its mark
-//! only if the other files show that it has never had one.
+//! Without its high-water mark, a log that has lost its end looks complete. A store may therefore
+//! lack that file only if the other files show that it has never had one.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub(crate) fn never_had_mark(root: &Path, reached: AppliedPosition, log: &WalRec
         return !has_entries && log.has_first_segment();
     }
 
-    // The first startup creates the log, then `CURRENT`, and then the mark, before it logs a record.
+    // The first startup creates the log, then `CURRENT`, and then `MARK`, before it logs a record.
     // A database with entries but without records comes from format 1, which had no such log.
     let may_lack_log = has_entries || !root.join(current::FILE).exists();
     reached.record == 0 && (may_lack_log || log.has_segment())
