@@ -57,10 +57,10 @@ pub(crate) struct Route {
 macro_rules! with_operations {
     ($then:ident) => {
         $then! {
-            ReadValue        read_value        Read      [GET "/kv-store/v1/kv/{key}/"]                                              [KeyNotFound, PreconditionFailed, RangeNotSatisfiable]
+            ReadValue        read_value        Read      [GET "/kv-store/v1/kv/{key}/"]                                              [KeyNotFound, WrongType, PreconditionFailed, RangeNotSatisfiable]
             PutValue         put_value         Write     [PUT "/kv-store/v1/kv/{key}/", PUT "/kv-store/v1/kv/"]                      []
             PatchValue       patch_value       Write     [PATCH "/kv-store/v1/kv/{key}/", PATCH "/kv-store/v1/kv/"]                  [KeyNotFound, PatchConflict]
-            HeadValue        head_value        Read      [HEAD "/kv-store/v1/kv/{key}/"]                                             [KeyNotFound, PreconditionFailed]
+            HeadValue        head_value        Read      [HEAD "/kv-store/v1/kv/{key}/"]                                             [KeyNotFound, WrongType, PreconditionFailed]
             DeleteValue      delete_value      Write     [DELETE "/kv-store/v1/kv/{key}/"]                                           [KeyNotFound]
             DeleteRange      delete_range      Write     [DELETE "/kv-store/v1/kv/"]                                                 [KeyNotFound]
             ReadRange        read_range        Read      [GET "/kv-store/v1/kv/"]                                                    []

@@ -8,8 +8,12 @@ use kvstore_types::{JsonString, Key, MediaType, Revision, WireEntry, json_error}
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
+use crate::CollectionSummary;
+
 /// The name of the encoding for values that are not valid UTF-8.
 const BASE64: &str = "base64";
+/// The server sends a text with this start in place of the value of a large collection.
+const PLACEHOLDER_START: &[u8] = b"{\"tree\":";
 
 /// A key with its value and metadata. Timestamps are RFC 3339 strings in UTC, exactly as the server
 /// sent them, and they sort chronologically as strings.
@@ -17,9 +21,12 @@ const BASE64: &str = "base64";
 pub struct Entry {
     /// The key.
     pub key: Key,
-    /// The value's bytes, or `None` if only keys were requested. For a JSON value, this is the JSON
-    /// text.
+    /// The value's bytes, or `None` if only keys were requested or the key holds a large collection.
+    /// For a JSON value, this is the JSON text.
     pub value: Option<Bytes>,
+    /// Replaces `value` if the key holds a large collection. Read its elements with
+    /// [`Client::read_elements`](crate::Client::read_elements).
+    pub large_collection: Option<CollectionSummary>,
     /// The value's media type, if it has one.
     pub content_type: Option<String>,
     /// The version, which starts at 1 and increases with each update.
@@ -45,7 +52,8 @@ pub struct RawEntry {
     pub revision: Revision,
 }
 
-/// Serializes the entry in the API's JSON format.
+/// Serializes the entry in the API's JSON format. A large collection has a `length` instead of a
+/// `value`.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_map(None)?;
@@ -53,6 +61,9 @@ impl Serialize for Entry {
         if let Some(value) = &self.value {
             let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
             serialize_value(&mut fields, value, is_json)?;
+        }
+        if let Some(collection) = &self.large_collection {
+            fields.serialize_entry("length", &collection.length)?;
         }
         if let Some(content_type) = &self.content_type {
             fields.serialize_entry("content_type", content_type)?;
@@ -123,9 +134,17 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
         value = Some(parsed.map_err(|reason| format!("the value of {name:?}: {reason}"))?);
     }
 
+    let placeholder = value.as_deref().filter(|value| value.starts_with(PLACEHOLDER_START));
+    let large_collection =
+        placeholder.and_then(|head| CollectionSummary::of(content_type.as_deref(), head));
+    if large_collection.is_some() {
+        value = None;
+    }
+
     Ok(Entry {
         key,
         value,
+        large_collection,
         content_type,
         version: parse_field(wire.version, "version")?,
         revision: Revision(parse_field(wire.revision, "revision")?),

@@ -3,7 +3,7 @@
 use kvstore_types::Key;
 
 use crate::{
-    Client, ClientError, Entry, RawEntry,
+    Client, ClientError, Entry, Problem, RawEntry,
     entry::ResponseEntry,
     response::{AcceptedStatus, BufferedResponse},
     send::RetrySafety,
@@ -13,7 +13,8 @@ impl Client {
     /// Reads a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`ClientError`]. Status 409 means that the key holds a large collection, which
+    /// [`Client::read_elements`] reads.
     pub async fn get(&self, key: &Key) -> Result<Option<Entry>, ClientError> {
         let response = self
             .send(RetrySafety::Read, AcceptedStatus::KeyNotFound, || {
@@ -32,13 +33,17 @@ impl Client {
             )));
         }
 
+        if entry.large_collection.is_some() {
+            return Err(large_collection_error(key));
+        }
         Ok(Some(entry))
     }
 
     /// Reads the raw bytes of a key's value. Returns `None` if the key does not exist.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`ClientError`]. Status 409 means that the key holds a large collection, which
+    /// [`Client::read_elements`] reads.
     pub async fn get_raw(&self, key: &Key) -> Result<Option<RawEntry>, ClientError> {
         let url = self.address.key(key, &[]);
         let response = self
@@ -61,6 +66,20 @@ fn raw_entry(response: BufferedResponse) -> Result<RawEntry, ClientError> {
         .and_then(|text| text.parse().ok())
         .ok_or_else(|| invalid_header("KV-Version"))?;
     Ok(RawEntry { value: response.body, version, revision })
+}
+
+/// Returns the same kind of error as the server does for a raw read.
+fn large_collection_error(key: &Key) -> ClientError {
+    let problem = Problem {
+        kind: "urn:kvstore:problem:wrong-type".into(),
+        status: 409,
+        detail: format!(
+            "The key {key:?} holds a large collection, which has no single value. Read its \
+             elements instead."
+        ),
+        ..Problem::default()
+    };
+    ClientError::Refused { problem: Box::new(problem) }
 }
 
 fn invalid_header(name: &str) -> ClientError {

@@ -75,6 +75,7 @@ pub use put::{PutOptions, PutResponse};
 pub use raw_entries::{PageEntry, RawEntries};
 pub use raw_pages::RawPage;
 pub use raw_values::{PageValue, RawValues};
+pub use redis::redis_bytes;
 pub use reqwest::Upgraded;
 pub use restore::RestoreResponse;
 pub use retries::{Backoff, Retries};

@@ -113,8 +113,8 @@ const fn example_detail(kind: ProblemKind) -> &'static str {
         ProblemKind::RateLimited         => "The token's rate limit was exceeded; try again later.",
         ProblemKind::PatchConflict               => "The patch cannot be applied: the value is \
             not a 64-bit integer.",
-        ProblemKind::WrongType           => "The key holds a string or a JSON document instead of \
-            a collection. Read it from /kv-store/v1/kv/<key>/.",
+        ProblemKind::WrongType           => "The key holds another type of value. Read a \
+            collection from /kv-store/v1/elements/, and any other value from /kv-store/v1/kv/.",
         ProblemKind::MembershipConflict        => "The cluster membership cannot be changed: \
             http://n4:8000 already contains cluster data; start it with an empty data directory.",
         ProblemKind::ChangesPurged       => "The changes after this cursor are no longer \

@@ -82,7 +82,7 @@ kinds! {
     /// The patch cannot be applied to the key's current value.
     PatchConflict CONFLICT "patch-does-not-fit" "The patch does not fit the value"
     /// The key does not hold a collection, or it holds a different type of collection than the
-    /// request names.
+    /// request names. A raw read also gets this error if the key holds a large collection.
     WrongType CONFLICT "wrong-type" "The key holds another type of value"
     /// The cluster cannot make the requested change to its members in its current state.
     MembershipConflict CONFLICT "members-do-not-fit" "The membership change is not allowed"

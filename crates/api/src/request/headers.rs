@@ -6,6 +6,9 @@ use kvstore_types::{IdempotencyKey, MediaType};
 use crate::problem::{ApiProblem, ProblemKind, sentence};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// The Python and JavaScript clients end a media type with this parameter if bytes would otherwise
+/// be read as text. It is stored with the media type, but a raw read does not return it.
+pub(crate) const BYTES_PARAMETER: &str = "; kvstore=bytes";
 
 /// The declared media type of a request body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,9 +55,10 @@ pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
 
     // The placeholder is not a valid media type, so a header that is not ASCII is rejected below.
     let text = first.to_str().unwrap_or("?").trim();
+    let is_marked = text.ends_with(BYTES_PARAMETER);
     match &*essence_of(text) {
-        "" | "application/octet-stream" => Ok(BodyType::Bytes),
-        "application/x-www-form-urlencoded" => Ok(BodyType::Form),
+        "" | "application/octet-stream" if !is_marked => Ok(BodyType::Bytes),
+        "application/x-www-form-urlencoded" if !is_marked => Ok(BodyType::Form),
         MediaType::JSON => Ok(BodyType::Json),
         _ => MediaType::new(text)
             .map(BodyType::Other)

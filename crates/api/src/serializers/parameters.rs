@@ -53,8 +53,8 @@ pub(crate) struct ElementsOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct RedisHeaders {
-    /// Set to `base64` to encode each string in a result, except for the status `OK`. Otherwise,
-    /// bytes that are not valid UTF-8 are replaced with U+FFFD.
+    /// Set to `base64` to encode each string in a result, except for the status `OK`. Only this
+    /// form can carry bytes that are not valid UTF-8.
     #[param(rename = "Upstash-Encoding", pattern = "^base64$", required = false, nullable = false)]
     encoding: Option<String>,
 }

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use kvstore_service::{RedisBatch, RedisBatchMode};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::json::{self, ArrayPrefix, JsonString};
@@ -11,7 +13,16 @@ use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
 };
 
-const INVALID_ARGUMENT: &str = "must be a Unicode string, a number or a boolean";
+const INVALID_ARGUMENT: &str =
+    r#"must be a Unicode string, a number, a boolean or {"base64": "..."}"#;
+
+/// An argument that consists of arbitrary bytes.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BinaryArgument<'a> {
+    #[serde(borrow)]
+    base64: JsonString<'a>,
+}
 
 /// Parses the commands. A number or a boolean becomes its JSON text, so no digits are lost.
 ///
@@ -84,6 +95,8 @@ fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> CommandArgu
             bytes.extend_from_slice(raw.as_bytes());
         } else if let Ok(JsonString(text)) = serde_json::from_str(raw) {
             bytes.extend_from_slice(text.as_bytes());
+        } else if let Some(binary) = decode_binary(raw) {
+            bytes.extend_from_slice(&binary);
         } else {
             return CommandArguments { ranges, first_invalid: Some(position) };
         }
@@ -91,6 +104,17 @@ fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> CommandArgu
     }
 
     CommandArguments { ranges, first_invalid: None }
+}
+
+/// Returns the bytes of a [`BinaryArgument`], or `None` for any other JSON.
+fn decode_binary(raw: &str) -> Option<Vec<u8>> {
+    // Serde would also read a struct from an array.
+    if !raw.starts_with('{') {
+        return None;
+    }
+
+    let BinaryArgument { base64: JsonString(text) } = serde_json::from_str(raw).ok()?;
+    STANDARD.decode(text.as_bytes()).ok()
 }
 
 /// Returns the JSON pointer to a command. A single command is the whole body.

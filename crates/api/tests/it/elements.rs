@@ -313,10 +313,11 @@ async fn entry_of_a_paged_collection_cannot_be_copied_or_edited() {
     let server = ApiTestServer::start().await;
     let elements = elements_of("list", 300);
     length_after(&server, "k", json!({ "type": "list", "elements": elements })).await;
-    let head = server.get(&format!("{KV}k/?raw=true")).await.body;
+    let entry = server.get(&format!("{KV}k/")).await.json();
+    let head = entry["value"].as_str().expect("a head").as_bytes();
     for key in ["k", "copy"] {
         let path = format!("{KV}{key}/");
-        server.call("PUT", &path, &[("Content-Type", LIST)], &head).await.problem(400, "bad-body");
+        server.call("PUT", &path, &[("Content-Type", LIST)], head).await.problem(400, "bad-body");
     }
     let path = format!("{KV}k/");
     for (patch, status) in

@@ -1,8 +1,12 @@
 //! `kvstore redis`: runs one Redis command over HTTP and prints its reply.
 
-use std::io::{self, Write};
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+};
 
 use clap::Args;
+use kvstore_client::redis_bytes;
 use kvstore_text::escape;
 use serde_json::Value;
 
@@ -15,7 +19,10 @@ use crate::{
 /// Run a Redis command over HTTP
 ///
 /// The server's Redis port can be off. Each element of the reply is printed on its own line, and
-/// null is an empty line. A command whose outcome is unknown is never repeated.
+/// null is an empty line. Backslashes, control characters and binary bytes are printed as escapes
+/// such as `\xff`. In JSON, a string that is not valid UTF-8 is an object with a `base64` field.
+///
+/// A command whose outcome is unknown is never repeated.
 #[derive(Debug, Args)]
 pub(super) struct RedisCommand {
     /// Command and its arguments, such as `ZADD scores 10 ada`
@@ -23,7 +30,7 @@ pub(super) struct RedisCommand {
     /// Put `--` before the command if an argument starts with a hyphen and is not a number, such as
     /// `-inf`.
     #[arg(required = true, allow_negative_numbers = true)]
-    command: Vec<String>,
+    command: Vec<OsString>,
 
     #[command(flatten)]
     output_args: OutputArgs,
@@ -34,7 +41,7 @@ pub(super) struct RedisCommand {
 
 impl RedisCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let command: Vec<_> = self.command.iter().map(String::as_str).collect();
+        let command: Vec<_> = self.command.iter().map(|word| word.as_encoded_bytes()).collect();
         let result = self.server.client()?.redis(&command).await.map_err(explain_write)?;
 
         if self.output_args.is_json() {
@@ -47,9 +54,12 @@ impl RedisCommand {
 }
 
 fn print_reply(reply: &Value) -> io::Result<()> {
+    if let Some(bytes) = redis_bytes(reply) {
+        return writeln!(io::stdout(), "{}", escape(&bytes));
+    }
+
     match reply {
         Value::Array(elements) => elements.iter().try_for_each(print_reply),
-        Value::String(text) => writeln!(io::stdout(), "{}", escape(text.as_bytes())),
         Value::Null => writeln!(io::stdout()),
         number => writeln!(io::stdout(), "{number}"),
     }

@@ -37,9 +37,10 @@ impl Audience {
     /// Formats the key and, after a tab, the value or the description of a collection.
     pub(crate) fn line(self, entry: &Entry) -> String {
         let mut line = self.key(&entry.key);
-        if let Some(value) = &entry.value {
+        let value = || Some(self.value(entry, entry.value.as_deref()?));
+        if let Some(text) = describe_collection(entry).or_else(value) {
             line.push('\t');
-            line.push_str(&describe_collection(entry).unwrap_or_else(|| self.value(entry, value)));
+            line.push_str(&text);
         }
         line
     }
@@ -51,7 +52,10 @@ impl Audience {
 
 /// Returns the type and length of a collection, or `None` if the entry is not a collection.
 pub(crate) fn describe_collection(entry: &Entry) -> Option<String> {
-    let summary = CollectionSummary::of(entry.content_type.as_deref(), entry.value.as_deref()?)?;
+    let summary = match entry.large_collection {
+        Some(summary) => summary,
+        None => CollectionSummary::of(entry.content_type.as_deref(), entry.value.as_deref()?)?,
+    };
     let elements = counted(summary.length, "element", "elements");
     Some(format!("({} with {elements})", summary.kind.name()))
 }

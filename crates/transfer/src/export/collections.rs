@@ -221,7 +221,8 @@ impl<'a> CollectionReader<'a> {
         }
 
         let value = entry.value.as_deref().unwrap_or_default();
-        if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
+        let small_collection = CollectionSummary::of(entry.content_type.as_deref(), value);
+        if entry.large_collection.is_some() || small_collection.is_some() {
             return Ok(AttemptStep::KeyChanged);
         }
 

@@ -26,6 +26,12 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     write_fields(out, entry);
 }
 
+/// Returns whether an entry's value is the head of a paged collection.
+pub(crate) fn is_paged_collection(entry: &Entry) -> bool {
+    CollectionKind::of(entry.media_type.as_ref()).is_some()
+        && entry.value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START))
+}
+
 /// Appends an entry without its opening brace.
 pub(super) fn write_fields(out: &mut Vec<u8>, entry: &Entry) {
     let encoding = encoding(entry);
@@ -74,9 +80,7 @@ pub(super) fn write_after_value(
         write_escaped(out, media_type.as_str());
         out.push(b'"');
 
-        let is_paged_collection = CollectionKind::of(Some(media_type)).is_some()
-            && entry.value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START));
-        if is_paged_collection {
+        if is_paged_collection(entry) {
             let key = utf8_percent_encode(entry.key.as_str(), ENCODED);
             // Writing to a `Vec` cannot fail.
             let _ = write!(out, ",\"elements_url\":\"{ELEMENTS}?key={key}\"");

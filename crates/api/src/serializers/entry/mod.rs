@@ -14,5 +14,5 @@ pub(crate) use self::{
     body::{array_body, entry_body},
     element::ArrayElement,
     escape::write_escaped,
-    fields::write_entry,
+    fields::{is_paged_collection, write_entry},
 };

@@ -38,7 +38,7 @@ pub(crate) struct Entry {
     /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    /// The URL of a large collection's elements. If it is present, ignore `value`.
     #[schema(required = false, nullable = false)]
     elements_url: Option<String>,
 }
@@ -67,7 +67,7 @@ pub(crate) struct ListedEntry {
     /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    /// The URL of a large collection's elements. If it is present, ignore `value`.
     #[schema(required = false, nullable = false)]
     elements_url: Option<String>,
 }
@@ -220,7 +220,7 @@ pub(crate) struct Change {
     /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    /// The URL of a large collection's elements. If it is present, ignore `value`.
     #[schema(required = false, nullable = false)]
     elements_url: Option<String>,
 }

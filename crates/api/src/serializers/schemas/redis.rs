@@ -3,13 +3,24 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// A command name or an argument. A number or a boolean is passed as its JSON text.
+/// A command name or an argument. A number or a boolean is passed as its JSON text. Binary data is
+/// an object such as `{"base64": "/wA="}`.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum RedisArgument {
     Text(String),
     Number(f64),
     Boolean(bool),
+    Binary(RedisBinaryArgument),
+}
+
+/// An argument that consists of arbitrary bytes.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RedisBinaryArgument {
+    /// The bytes in standard base64 with padding.
+    #[schema(example = "/wA=")]
+    base64: String,
 }
 
 /// A command name followed by its arguments.

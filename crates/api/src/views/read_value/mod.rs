@@ -7,7 +7,9 @@ mod raw;
 use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_service::{ReadValueResult, ServiceError};
-use kvstore_types::{Consistency, Entry, Header, Key, MediaType, Projection, Revision};
+use kvstore_types::{
+    CollectionKind, Consistency, Entry, Header, Key, MediaType, Projection, Revision,
+};
 
 use self::raw::{raw_range_response, raw_response};
 use super::write_response::condition_failed;
@@ -22,7 +24,7 @@ use crate::{
         query::{Query, bad_query},
     },
     response::{Response, ResponseFormat, headers, unknown_length::UnknownLengthBody},
-    serializers::entry::entry_body,
+    serializers::entry::{entry_body, is_paged_collection},
     state::RequestContext,
 };
 
@@ -34,6 +36,9 @@ use crate::{
 ///
 /// A Redis hash is returned without its expired fields. Until the server has deleted them, the
 /// response has no ETag and is never 304, and `If-Range` selects the whole value.
+///
+/// A large collection has no raw value, so a raw read of it gets 409 `wrong-type`. Its JSON has an
+/// `elements_url`, from which you can read the elements.
 ///
 /// Raw values support `Range` requests, which return status 206. That status is not listed below
 /// because a second success status would change the return types of generated clients.
@@ -69,6 +74,9 @@ pub(crate) async fn read_value(
 
     let header = entry.header;
     let format = read.format(&request, entry.media_type.as_ref());
+    if format == ResponseFormat::Raw {
+        reject_paged_collection(&entry)?;
+    }
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
@@ -105,6 +113,11 @@ pub(crate) async fn head_value(
     }
 
     let format = read.format(&request, media_type.as_ref());
+    if format == ResponseFormat::Raw && CollectionKind::of(media_type.as_ref()).is_some() {
+        // Only the value shows whether a collection is paged.
+        let full = api.session.read_value(&read.key, Projection::Full, read.consistency).await?;
+        reject_paged_collection(&full.entry.ok_or_else(|| not_found_as_of(full.applied))?)?;
+    }
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
@@ -127,6 +140,18 @@ pub(crate) fn unconditional_read_response(
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
     Ok(uncacheable_if(omits_fields, entry_json_response(entry_body(entry), &header, applied)))
+}
+
+/// Prevents a raw read from returning the head of a paged collection as if it were the value.
+fn reject_paged_collection(entry: &Entry) -> Result<(), ApiProblem> {
+    if is_paged_collection(entry) {
+        return Err(ApiProblem::new(
+            ProblemKind::WrongType,
+            "The key holds a large collection, which has no single value. Read its elements from \
+             /kv-store/v1/elements/ or with a Redis command.",
+        ));
+    }
+    Ok(())
 }
 
 /// Removes the headers with which a client refers to its own copy of a value. That copy may have

@@ -8,7 +8,10 @@ use kvstore_types::{Entry, Header, MediaType, Revision};
 
 use crate::{
     problem::{ApiProblem, ProblemKind},
-    request::range::{self, RequestedRange},
+    request::{
+        headers::BYTES_PARAMETER,
+        range::{self, RequestedRange},
+    },
     response::{Response, ResponseFormat, headers},
     time::http_date,
 };
@@ -94,7 +97,8 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
         return HeaderValue::from_static("text/plain");
     }
 
-    HeaderValue::from_str(media_type.as_str())
+    let stored = media_type.as_str();
+    HeaderValue::from_str(stored.strip_suffix(BYTES_PARAMETER).unwrap_or(stored))
         .unwrap_or(HeaderValue::from_static("application/octet-stream"))
 }
 

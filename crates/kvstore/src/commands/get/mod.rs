@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_client::Client;
+use kvstore_client::{Client, ClientError};
 use kvstore_text::escape_lines;
 use kvstore_transfer::write_error_message;
 use kvstore_types::{Key, limits::READ_KEYS_MAX};
@@ -26,8 +26,8 @@ use crate::{
 /// Read the value of one or more keys
 ///
 /// For a list, set, sorted set or stream, the command prints each element as a line of JSON. If you
-/// pass `--output` with any format, it prints a small collection as one value instead. For a
-/// collection that has grown past 128 elements or 4 KiB, `--output` prints only the length.
+/// pass `--output` with any format, it prints a small collection as one value instead. A
+/// collection that has grown past 128 elements or 4 KiB has no such value, so `--output` fails.
 ///
 /// Several keys are read from one snapshot and printed one per line, as `kvstore list` prints them.
 /// If any of them is missing, the command prints the others and exits with 1.
@@ -73,17 +73,22 @@ impl GetCommand {
 
     async fn get_one(&self, client: &Client, key: &Key) -> anyhow::Result<Exit> {
         if self.is_json() {
-            let entry = client.get(key).await.map_err(explain)?;
+            let entry = client.get(key).await.map_err(explain_get)?;
             let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
             output::print_document(&entry)?;
             return Ok(Exit::Ok);
         }
 
-        let entry = client.get_raw(key).await.map_err(explain)?;
-        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
-
         let has_default_format = self.output.is_none();
         let collection = CollectionReader { client, key, syntax: &self.syntax };
+        let entry = match client.get_raw(key).await {
+            Err(error) if has_default_format && is_large_collection(&error) => {
+                collection.write_elements(self.file.as_deref()).await?;
+                return Ok(Exit::Ok);
+            }
+            read => read.map_err(explain_get)?.ok_or_else(|| self.syntax.not_found(key))?,
+        };
+
         if has_default_format && collection.is_collection(&entry.value).await? {
             collection.write_elements(self.file.as_deref()).await?;
         } else if let Some(file) = &self.file {
@@ -126,6 +131,17 @@ impl GetCommand {
     fn is_json(&self) -> bool {
         self.output == Some(GetOutputFormat::Json)
     }
+}
+
+fn is_large_collection(error: &ClientError) -> bool {
+    error.status() == Some(409)
+}
+
+fn explain_get(error: ClientError) -> anyhow::Error {
+    if is_large_collection(&error) {
+        return explain(error).context("omit --output to print the elements of a large collection");
+    }
+    explain(error)
 }
 
 /// Escapes control characters and binary bytes, and ends the text with a line break.

@@ -72,7 +72,9 @@ fn build_table(columns: &[&str], rows: Vec<Row>) -> Table {
 fn row(entry: &Entry) -> Row {
     let mut cells = vec![Audience::Person.key(&entry.key)];
     // With `--keys-only`, entries have no value and the table has no column for it.
-    if let Some(value) = &entry.value {
+    if let Some(description) = describe_collection(entry) {
+        cells.push(description);
+    } else if let Some(value) = &entry.value {
         cells.push(value_cell(entry, value));
     }
     cells.push(entry.version.to_string());
@@ -85,10 +87,6 @@ fn row(entry: &Entry) -> Row {
 }
 
 fn value_cell(entry: &Entry, value: &[u8]) -> String {
-    if let Some(description) = describe_collection(entry) {
-        return description;
-    }
-
     // Escape only the start of a large value, because the rest is truncated anyway.
     let shown_bytes_max = TABLE_VALUE_CHARS * char::MAX.len_utf8();
     let head = value.get(..shown_bytes_max).unwrap_or(value);

@@ -7,7 +7,10 @@ use kvstore_client::Change;
 use kvstore_text::escape_json;
 use kvstore_types::{Key, Revision};
 
-use crate::terminal::{entry_text::Audience, output};
+use crate::terminal::{
+    entry_text::{Audience, describe_collection},
+    output,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum WatchFormat {
@@ -45,8 +48,9 @@ fn plain_line(change: &Change, audience: Audience) -> String {
     match change {
         Change::Put(entry) => {
             let key = audience.key(&entry.key);
-            match &entry.value {
-                Some(value) => format!("put\t{key}\t{}", audience.value(entry, value)),
+            let value = entry.value.as_ref().map(|value| audience.value(entry, value));
+            match value.or_else(|| describe_collection(entry)) {
+                Some(text) => format!("put\t{key}\t{text}"),
                 None => format!("put\t{key}"),
             }
         }

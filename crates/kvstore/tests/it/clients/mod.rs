@@ -1,5 +1,6 @@
 //! The JavaScript, Python and generated clients, and their packages.
 
+mod exact_values;
 mod generated;
 pub(crate) mod libraries;
 mod packages;

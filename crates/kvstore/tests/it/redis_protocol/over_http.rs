@@ -134,7 +134,16 @@ fn invalid_requests_and_connection_commands_change_nothing() {
 fn invalid_argument_fails_its_command_or_transaction_but_not_a_pipeline() {
     let (server, _dir) = start(&[]);
     let rest = RestClient(&server, None);
-    for invalid in ["null", "[]", r#"{"a": 1}"#, r#""Party \ud83c""#, r#""\udf89 a""#] {
+    let others = ["null", "[]", r#"{"a": 1}"#, r#""Party \ud83c""#, r#""\udf89 a""#];
+    let binary = [
+        "{}",
+        r#"["/w=="]"#,
+        r#"{"base64": 1}"#,
+        r#"{"base64": "/w"}"#,
+        r#"{"base64": "/w==", "a": 1}"#,
+        r#"{"base64": "/w==", "base64": "/g=="}"#,
+    ];
+    for invalid in others.into_iter().chain(binary) {
         for position in 0..4 {
             let mut command = [r#""RPUSH""#, r#""list""#, "1", "2"];
             command[position] = invalid;
@@ -142,12 +151,24 @@ fn invalid_argument_fails_its_command_or_transaction_but_not_a_pipeline() {
             let body = format!(r#"[["INCR", "n"], {command}, ["DEL", "n", "list"]]"#);
             assert_starts_with(&rest.post("", command), "400");
             assert_starts_with(&rest.post("/multi-exec", &body), "400");
-            let error =
-                format!("ERR argument {position} must be a Unicode string, a number or a boolean");
+            let forms = r#"a Unicode string, a number, a boolean or {"base64": "..."}"#;
+            let error = format!("ERR argument {position} must be {forms}");
             let expected = json!([{"result": 1}, {"error": error}, {"result": 1}]);
             assert_eq!(rest.post("/pipeline", &body), format!("200 {expected}"));
         }
     }
+}
+
+#[test]
+fn binary_arguments_work_on_every_route() {
+    let (server, _dir) = start(&[]);
+    let rest = RestClient(&server, Some(("Upstash-Encoding", "base64")));
+    let push = r#"["RPUSH", {"base64": "/g=="}, {"base64": "\/wA="}, {"base64": ""}]"#;
+    assert_eq!(rest.post("", push), r#"200 {"result":2}"#);
+    assert_eq!(rest.post("/pipeline", format!("[{push}]")), r#"200 [{"result":4}]"#);
+    assert_eq!(rest.post("/multi-exec", format!("[{push}]")), r#"200 [{"result":6}]"#);
+    let popped = rest.post("", r#"["RPOP", {"base64": "/g=="}, 2]"#);
+    assert_eq!(popped, r#"200 {"result":["","/wA="]}"#);
 }
 
 #[test]

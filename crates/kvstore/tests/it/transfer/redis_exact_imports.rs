@@ -175,8 +175,9 @@ fn scanned_sorted_set_is_written_in_score_order() {
     import(&target, &["--from-redis", &format!("redis://127.0.0.1:{}", port(&source))], b"", 0);
     // Any other order would split pages, so the tree would have more of them.
     let pages = [&source, &target].map(|server| {
-        let head = server.http_get("/kv-store/v1/kv/z/?raw=true");
-        head.split_once("\"length\"").expect("a head").1.to_owned()
+        let entry = server.http_get("/kv-store/v1/kv/z/");
+        let (_, rest) = entry.split_once(r#"\"length\""#).expect("a head");
+        rest.split_once('}').expect("the end of the head").0.to_owned()
     });
     assert_eq!(pages[0], pages[1]);
 }

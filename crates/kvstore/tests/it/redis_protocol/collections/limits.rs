@@ -63,7 +63,7 @@ fn trim_that_keeps_few_elements_leaves_the_others_to_the_collector() {
         fill(&mut wire, kind, 22_000);
         let tree = || {
             server
-                .http_get(&format!("/kv-store/v1/kv/{kind}/?raw=true"))
+                .http_get(&format!("/kv-store/v1/kv/{kind}/"))
                 .split_once("tree")
                 .map(|(_, id)| format!("{id:.35}"))
         };
