@@ -32,8 +32,10 @@ export interface WriteOptions extends CallOptions, Condition {
 /** A key with its value, revision and times. */
 export class Entry<T = any> {
   readonly key: string;
-  /** A string, bytes, or a JSON document. Bytes that are text in UTF-8 come as a string: see `bytes()` and `asBytes`. */
+  /** A string, bytes, or a JSON document. It is absent if only keys were requested, or if `elementsUrl` is set. */
   readonly value: T;
+  /** Set if the key holds a large Redis collection, which has no value. This is the path from which its elements can be read. */
+  readonly elementsUrl?: string;
   readonly contentType?: string;
   /** 1 at creation, one more at each update. */
   readonly version: number;
@@ -161,7 +163,7 @@ export interface WorkOptions {
 }
 
 export interface Queue<T = any> {
-  /** Adds a job with a JSON-serializable task, and returns the job's ID. */
+  /** Adds a job whose task is bytes or JSON-serializable, and returns the job's ID. */
   add(task: T, options?: CallOptions & { delayMs?: number }): Promise<string>;
   /** Returns a batch item that adds a job atomically with other writes. */
   item(task: T, options?: { delayMs?: number }): BatchItem;
@@ -214,7 +216,7 @@ export interface StoreOptions extends Omit<CallOptions, "signal"> {
   token?: string;
   /** Replaces the global `fetch`, for example to trust a private CA. */
   fetch?: (url: string, init: any) => Promise<any>;
-  /** Return every value that is not a JSON document as bytes, even if it is valid text. */
+  /** Return every value that is not a JSON document, and every string in a Redis reply, as bytes, even if it is valid text. */
   asBytes?: boolean;
   /** Sends concurrent gets in one request, and in `@kvstore/client/node` small writes too. It is on there by default, unless `fetch` is set. */
   combineGets?: boolean;
@@ -263,7 +265,7 @@ export class KvStore {
   /** Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown. */
   deletePrefix(prefix: string, options?: CallOptions): Promise<number>;
   /** Runs a Redis command and returns its reply. It is not retried if its outcome is unknown. */
-  redis<T = any>(command: readonly (string | number)[], options?: CallOptions): Promise<T>;
+  redis<T = any>(command: readonly (string | number | ArrayBuffer | ArrayBufferView)[], options?: CallOptions): Promise<T>;
   /** Calls `show` with all entries under a prefix in key order, now and after each change. Returns a function that stops it. */
   live<T = any>(
     prefix: string,

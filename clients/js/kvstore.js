@@ -8,7 +8,7 @@ import { CALL, NO_READ, callOptions, check, checkCount, checkKey, checkRevision,
 import { Queue } from "./queue.js";
 import { SendOrder } from "./send-order.js";
 import { BASE, Transport, baseOf, withQuery } from "./transport.js";
-import { Entry, bytesOf, entryOf, optionalTtl, toJson, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
+import { Entry, UNTYPED, bytesOf, checkHasValue, entryOf, mediaTypeForBytes, optionalTtl, replyOf, toJson, wireArgument, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
 import { live, watch } from "./watch.js";
 
 export { ConditionFailed, Entry, KvError, LeaseLost };
@@ -64,6 +64,7 @@ export class KvStore {
     let wire = await (this.#gets ? this.#gets.get(key, signal, timeoutMs, retries) : this.#read(key, options));
     if (typeof wire === "function") wire = await wire();
     const entry = entryAt(key, wire, this.#transport.asBytes);
+    if (entry) checkHasValue(entry);
     if (!("default" in options)) return entry;
     return entry ? entry.value : options.default;
   }
@@ -98,7 +99,7 @@ export class KvStore {
     // Bytes are copied, because the caller may reuse its buffer while the request waits or is retried.
     const request =
       value instanceof Uint8Array
-        ? { headers, query: { raw: true, ttl }, body: value.slice(), type: contentType ?? "application/octet-stream" }
+        ? { headers, query: { raw: true, ttl }, body: value.slice(), type: mediaTypeForBytes(value, contentType) ?? UNTYPED }
         : { headers, body: toJson({ value: wireValue(value).value, content_type: contentType, ttl }) };
     request.mayShare = true;
     const answer = await this.#write("PUT", key, request, options);
@@ -198,9 +199,10 @@ export class KvStore {
   async redis(command, options = {}) {
     options = check(options, CALL);
     if (!Array.isArray(command)) throw new TypeError('a command must be an array, such as ["GET", "a"]');
-    command.forEach(checkWhole);
-    const request = { body: toJson(command), idempotency: "refused", expects: "result" };
-    return (await this.#transport.send("POST", "redis/", request, options)).result;
+    const headers = { "Upstash-Encoding": "base64" };
+    const request = { headers, body: toJson(command.map(wireArgument)), idempotency: "refused", expects: "result" };
+    const { result } = await this.#transport.send("POST", "redis/", request, options);
+    return replyOf(result, this.#transport.asBytes);
   }
 
   watch(options = {}) {

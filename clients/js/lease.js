@@ -3,7 +3,7 @@
 import { sleep } from "./backoff.js";
 import { ConditionFailed, LeaseLost } from "./errors.js";
 import { fitKey } from "./helper-keys.js";
-import { NO_READ, URGENT } from "./options.js";
+import { NO_READ, URGENT, checkKey } from "./options.js";
 import { valueAsRead, wireTtl } from "./values.js";
 
 /** A waiter's pauses double from the first to the longest, so it returns soon after a short computation too. */
@@ -30,6 +30,8 @@ export async function lease(kv, key, { ttl, waitMs = 0, value = "held", signal }
 
 /** The value of a key; where it is absent, one caller computes it while the others wait. */
 export async function cached(kv, key, { ttl, waitMs = 60_000, leaseTtl, signal }, compute, asBytes) {
+  checkKey(key);
+  if (key.endsWith(LEASE_SUFFIX)) throw new TypeError(`cached reserves keys that end in ${LEASE_SUFFIX} for its leases; add a suffix to ${JSON.stringify(key)}`);
   leaseTtl = leaseSeconds(leaseTtl);
   const get = () => kv.get(key, { signal });
   const fill = async () => (await get()) ?? { value: valueAsRead(await kv.put(key, await compute(), { ttl, signal }), asBytes) };

@@ -60,7 +60,7 @@ export function checkKey(key, what = "key") {
   checkWhole(key);
 }
 
-/** Refuses a lone surrogate in a key: with U+FFFD in its place two keys could become one. */
+/** Refuses a lone surrogate in a string, because UTF-8 cannot represent it. */
 export function checkWhole(key) {
   if (key && /\p{Cs}/u.test(key)) throw new TypeError(`${JSON.stringify(key)} contains an unpaired surrogate; split the string between characters, or use toWellFormed()`);
 }

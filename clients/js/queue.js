@@ -5,7 +5,7 @@ import { ConditionFailed } from "./errors.js";
 import { fitKey } from "./helper-keys.js";
 import { CALL, URGENT, callOptions, check, checkCount, namespace } from "./options.js";
 import { randomId } from "./transport.js";
-import { wireTtl, wireValue } from "./values.js";
+import { fromBase64, wireTtl, wireValue } from "./values.js";
 
 const FIRST_SCAN_KEYS = 32;
 /** A scan has to skip the recently deleted jobs, so a lone worker runs jobs from one scan for this long. */
@@ -37,10 +37,8 @@ export class Queue {
 
   item(task, options = {}) {
     options = check(options, ["delayMs"]);
-    // Refuses undefined, which JSON would leave out.
-    wireValue(task);
     const id = (added++ % 2 ** 32).toString(16).padStart(8, "0") + randomId().slice(8);
-    return { key: this.#dueKey(id, options.delayMs ?? 0), value: { task, attempts: 0 } };
+    return { key: this.#dueKey(id, options.delayMs ?? 0), value: { ...taskFields(task), attempts: 0 } };
   }
 
   async add(task, options = {}) {
@@ -56,7 +54,7 @@ export class Queue {
   }
 
   failed(options = {}) {
-    return this.#kv.list({ ...check(options, CALL), prefix: `${this.#prefix}failed:` });
+    return decodedEntries(this.#kv.list({ ...check(options, CALL), prefix: `${this.#prefix}failed:` }));
   }
 
   async work(handle, options = {}) {
@@ -121,21 +119,47 @@ export class Queue {
     const entry = await this.#kv.touch(key, null, patient);
     if (!entry) return;
     signal.throwIfAborted();
-    const { task, attempts: earlier = 0 } = entry.value ?? {};
+    const { task, attempts: earlier = 0 } = decodedJob(entry.value) ?? {};
     const job = { id: idOf(key), attempt: earlier + entry.version - 1, signal };
     try {
       if (job.attempt > attempts) throw new Error("the job's last worker stopped without a result");
-      await handle(task, job);
+      // The handler gets a copy, so that it cannot change the task of the next attempt.
+      await handle(structuredClone(task), job);
     } catch (error) {
       const delayMs = Math.min(firstDelayMs * 2 ** Math.min(job.attempt - 1, 32), BACKOFF_MS_MAX);
       const next = job.attempt < attempts ? this.#dueKey(job.id, delayMs) : `${this.#prefix}failed:${job.id}`;
-      const value = { task, attempts: Math.min(job.attempt, attempts), error: String(error) };
+      // A surrogate in the message must not keep the failure from being recorded.
+      const value = { ...taskFields(task ?? null), attempts: Math.min(job.attempt, attempts), error: String(error).toWellFormed() };
       onError(error, job);
       await this.#kv.batch([{ key, delete: true, ifRevision: entry.revision }, { key: next, value }], patient);
       return;
     }
     await this.#kv.delete(key, patient);
   }
+}
+
+/**
+ * Returns the fields in which a job stores its task. Refuses undefined, which JSON would leave out.
+ * @type {(task: unknown) => object}
+ */
+function taskFields(task) {
+  const { value, ...encoding } = wireValue(task);
+  return { task: value, ...encoding };
+}
+
+/**
+ * Reverses `taskFields` in a stored job.
+ * @type {(job: any) => any}
+ */
+function decodedJob(job) {
+  if (job?.encoding !== "base64") return job;
+  const { encoding: _, ...fields } = job;
+  return { ...fields, task: fromBase64(job.task) };
+}
+
+/** @param {AsyncIterable<import("./values.js").Entry>} entries */
+async function* decodedEntries(entries) {
+  for await (const entry of entries) yield Object.assign(entry, { value: decodedJob(entry.value) });
 }
 
 const idOf = (key) => key.slice(key.lastIndexOf(":") + 1);

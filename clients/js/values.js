@@ -1,15 +1,32 @@
 /** Entries, values and conditions, between their forms in JavaScript and on the wire. */
 
+import { KvError } from "./errors.js";
+import { checkWhole } from "./options.js";
+
 const JSON_TYPE = "application/json";
+export const UNTYPED = "application/octet-stream";
+/** Ends the stored media type of bytes that may be valid UTF-8, which the server would otherwise return just like a string. */
+const BYTES_PARAMETER = "; kvstore=bytes";
 const OPTIONAL_FIELDS = ["delete", "check", "increment", "merge", "initial_ttl", "content_type", "encoding", "if_none_match"];
 const CALL_ARGUMENTS_MAX = 8192;
+const SAMPLED_BYTES = 256;
+
+/** @type {TextDecoder | undefined} */
+let strictDecoder;
 
 /** A key with its value, revision and times. */
 export class Entry {
   constructor(wire, asBytes) {
     this.key = wire.key;
-    if ("value" in wire) this.value = wire.encoding === "base64" ? fromBase64(wire.value) : wire.value;
-    if (wire.content_type) this.contentType = wire.content_type;
+    if (wire.elements_url) this.elementsUrl = wire.elements_url;
+    else if ("value" in wire) this.value = wire.encoding === "base64" ? fromBase64(wire.value) : wire.value;
+
+    let type = wire.content_type;
+    if (type?.endsWith(BYTES_PARAMETER)) {
+      asBytes = true;
+      type = type === UNTYPED + BYTES_PARAMETER ? undefined : type.slice(0, -BYTES_PARAMETER.length);
+    }
+    if (type) this.contentType = type;
     if (asBytes && typeof this.value === "string" && this.contentType !== JSON_TYPE) this.value = this.bytes();
     this.version = wire.version;
     this.revision = wire.revision;
@@ -20,6 +37,7 @@ export class Entry {
 
   /** The value as bytes, whether they are text or not; of a document, its JSON. */
   bytes() {
+    checkHasValue(this);
     if (this.value instanceof Uint8Array) return this.value;
     const isText = typeof this.value === "string" && this.contentType !== JSON_TYPE;
     return new TextEncoder().encode(isText ? this.value : JSON.stringify(this.value));
@@ -27,6 +45,65 @@ export class Entry {
 }
 
 export const entryOf = (wire, asBytes) => wire && new Entry(wire, asBytes);
+
+/** @type {(entry: Entry) => void} */
+export function checkHasValue({ key, elementsUrl }) {
+  if (!elementsUrl) return;
+  const detail = `${JSON.stringify(key)} holds a large collection, which has no single value; read its elements with redis()`;
+  throw new KvError(detail, { code: "wrong-type", detail, isRetryable: false });
+}
+
+/**
+ * Returns the text if the bytes are valid UTF-8.
+ * @type {(bytes: Uint8Array) => string | Uint8Array}
+ */
+function textOrBytes(bytes) {
+  try {
+    return (strictDecoder ??= new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })).decode(bytes);
+  } catch {
+    return bytes;
+  }
+}
+
+/**
+ * Returns the media type with which bytes must be stored so that they are read as bytes.
+ * @type {(bytes: Uint8Array, contentType?: string) => string | undefined}
+ */
+export function mediaTypeForBytes(bytes, contentType) {
+  return mayBeUtf8(bytes) ? String(contentType || UNTYPED).trim() + BYTES_PARAMETER : contentType;
+}
+
+/**
+ * Looks only at the first bytes, because a decoder would copy the value or throw, and a needless `BYTES_PARAMETER` is harmless.
+ * @type {(bytes: Uint8Array) => boolean}
+ */
+function mayBeUtf8(bytes) {
+  let previous = 0;
+  for (let at = 0; at < Math.min(bytes.length, SAMPLED_BYTES); at++) {
+    const byte = bytes[at];
+    const isStrayContinuation = byte >> 6 === 0b10 && previous < 0x80;
+    if (isStrayContinuation || byte > 0xf4) return false;
+    previous = byte;
+  }
+  return true;
+}
+
+/** @type {(argument: unknown) => unknown} */
+export function wireArgument(argument) {
+  const bytes = bytesOf(argument);
+  return bytes ? { base64: toBase64(bytes) } : argument;
+}
+
+/**
+ * Decodes a Redis reply in which all strings but the status OK are base64.
+ * @type {(wire: unknown, asBytes?: boolean) => unknown}
+ */
+export function replyOf(wire, asBytes) {
+  if (Array.isArray(wire)) return wire.map((element) => replyOf(element, asBytes));
+  if (typeof wire !== "string") return wire;
+  const bytes = wire === "OK" ? new TextEncoder().encode(wire) : fromBase64(wire);
+  return asBytes ? bytes : textOrBytes(bytes);
+}
 
 /**
  * Returns the value that a read returns for the entry of a put.
@@ -36,14 +113,7 @@ export const entryOf = (wire, asBytes) => wire && new Entry(wire, asBytes);
  */
 export function valueAsRead({ value, contentType }, asBytes) {
   if (!(value instanceof Uint8Array)) return new Entry(JSON.parse(toJson(wireValue(value))), asBytes).value;
-  const isJson = contentType === JSON_TYPE;
-  if (asBytes && !isJson) return value;
-  try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
-    return isJson ? JSON.parse(text) : text;
-  } catch {
-    return value;
-  }
+  return contentType === JSON_TYPE ? JSON.parse(new TextDecoder().decode(value)) : value;
 }
 
 /**
@@ -68,7 +138,7 @@ export function bytesOf(value) {
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
 }
 
-/** JSON, or a TypeError where it would leave something out or change it in silence. A lone surrogate becomes U+FFFD. */
+/** JSON, or a TypeError where it would leave something out or change it in silence. */
 export function toJson(document) {
   const json = JSON.stringify(document, function (name, value) {
     const given = this[name];
@@ -79,7 +149,10 @@ export function toJson(document) {
     return value;
   });
   // Only lone surrogates are written as escapes.
-  return json.replace(/\\(\\|ud[89a-f]..)/g, (escape, name) => (name === "\\" ? escape : "\ufffd"));
+  if (json.includes("\\ud")) {
+    for (const [escape] of json.matchAll(/\\(\\|ud[89a-f]..)/g)) checkWhole(JSON.parse(`"${escape}"`));
+  }
+  return json;
 }
 
 /** A Map, an Error, a Promise that nobody waited for: JSON would make {} of it. */
@@ -117,6 +190,8 @@ export function wireItem({ value, contentType, ttl, initialTtl, ifRevision, ifAb
     if (wire[name] !== undefined && wire[name] !== field) throw new TypeError(`${name} conflicts with another field of the item; set only one`);
     wire[name] = field;
   }
+  const bytes = bytesOf(value);
+  if (bytes) wire.content_type = mediaTypeForBytes(bytes, wire.content_type);
   return wire;
 }
 
@@ -131,7 +206,7 @@ function toBase64(bytes) {
   return btoa(text);
 }
 
-function fromBase64(text) {
+export function fromBase64(text) {
   // The result is a copy, because a small Buffer shares its memory with unrelated data.
   if (globalThis.Buffer) return new Uint8Array(globalThis.Buffer.from(text, "base64"));
   const binary = atob(text);

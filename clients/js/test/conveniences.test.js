@@ -15,12 +15,11 @@ const FORMS = [
   [DAY, DAY.toISOString()],
   [{ at: DAY, missing: undefined, zero: -0 }, { at: DAY.toISOString(), zero: 0 }],
   [new (class { name = "Ada"; })(), { name: "Ada" }],
-  ["half \ud83c", "half \ufffd"],
   [null, null],
 ];
 const BYTE_FORMS = [
-  [Buffer.from("<p>hi</p>"), "<p>hi</p>"],
-  [utf8("\ufeffa"), "\ufeffa"],
+  [Buffer.from("<p>hi</p>"), utf8("<p>hi</p>")],
+  [utf8("\ufeffa"), utf8("\ufeffa")],
   [Buffer.from([255]), Uint8Array.of(255)],
   [new Blob(["[1]"], { type: "application/json" }), [1]],
 ];
@@ -85,7 +84,7 @@ describe("conveniences", () => {
         { key: "retried/missing", delete: true },
       ])
       .finally(proxy.end);
-    assert.deepEqual(entries.map((entry) => entry && entry.value), [DAY.toISOString(), "abc", Uint8Array.of(255), 2, { a: 1, b: 2 }, null]);
+    assert.deepEqual(entries.map((entry) => entry && entry.value), [DAY.toISOString(), utf8("abc"), Uint8Array.of(255), 2, { a: 1, b: 2 }, null]);
   });
 
   test("asBytes returns bytes from every read and from a watch", async () => {

@@ -148,10 +148,10 @@ describe("patterns", () => {
     assert.deepEqual([await kv.revokeToken("ada"), await kv.revokeToken("ada")], [true, false]);
   });
 
-  test("half a character is replaced in a value, and named in a key", async () => {
+  test("half a character is named in a key, and text that only resembles it is stored", async () => {
     const half = "Party 🎉".slice(0, 7);
-    await kv.batch([{ key: "half", value: { [half]: half, whole: "🎉", text: "\\ud83c \\\udf89" } }]);
-    assert.deepEqual((await kv.get("half")).value, { "Party \ufffd": "Party \ufffd", whole: "🎉", text: "\\ud83c \\\ufffd" });
+    await kv.batch([{ key: "half", value: { whole: "🎉", text: "\\ud83c \\\\udf89" } }]);
+    assert.deepEqual((await kv.get("half")).value, { whole: "🎉", text: "\\ud83c \\\\udf89" });
     const calls = [kv.put(half, 1), kv.getMany([half]), kv.batch([{ key: half, value: 1 }]), kv.count({ prefix: half }), kv.deletePrefix(half)];
     await Promise.all(calls.map((call) => assert.rejects(call, { name: "TypeError", message: /unpaired surrogate/ })));
   });

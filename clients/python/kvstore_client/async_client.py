@@ -12,7 +12,7 @@ from . import access, calls
 from .access import Access, Grant, Token
 from .base_client import BaseClient
 from .exchange import Answer, Flow, T
-from .helper_keys import cache_lease_key
+from .helper_keys import cache_lease_key, check_cache_key
 from .jobs import AsyncQueue
 from .lease import AsyncLease
 from .lease_calls import Held, entry_or_lease, lease_seconds
@@ -36,9 +36,9 @@ class AsyncKvStore(BaseClient):
     async def get(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
         if not self._combines_gets:
-            return calls.or_default(await self._run(calls.get(self._options, key)), default)
+            return calls.result_of_get(await self._run(calls.get(self._options, key)), default)
         pool = await self._connections.async_pool()
-        return calls.or_default(await pool.gets.get(self._run_at_once, self._options, key), default)
+        return calls.result_of_get(await pool.gets.get(self._run_at_once, self._options, key), default)
 
     async def exists(self, key: str) -> bool:
         """Returns whether the key exists, without transferring its value."""
@@ -161,7 +161,7 @@ class AsyncKvStore(BaseClient):
         """Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown."""
         return await self._run(calls.delete_prefix(self._options, prefix))
 
-    async def redis(self, command: Iterable[str | float]) -> Any:
+    async def redis(self, command: Iterable[str | bytes | float]) -> Any:
         """Runs a Redis command such as `["GET", "key"]`, and returns its reply. It is not retried if its outcome is unknown."""
         return await self._run(calls.redis(self._options, command))
 
@@ -210,6 +210,7 @@ class AsyncKvStore(BaseClient):
         A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict. If the computing process dies,
         another caller takes over after `lease_ttl`.
         """
+        check_cache_key(key)
         seconds = lease_seconds("lease_ttl", lease_ttl)
         if entry := await self.get(key):
             return entry.value

@@ -33,8 +33,8 @@ class BaseClient:
     ) -> None:
         """Transient errors are retried until `timeout`, at most `retries` times. `verify` can name a PEM file of CA certificates.
 
-        With `as_bytes`, every value that is not a JSON document is returned as bytes. The asyncio client sends concurrent gets and
-        other small calls in shared requests unless `combine_gets` is false.
+        With `as_bytes`, every value that is not a JSON document is returned as bytes, as is every string in a Redis reply. The asyncio
+        client sends concurrent gets and other small calls in shared requests unless `combine_gets` is false.
         """
         base = base_of(DEFAULT_URL if url is None else url)
         self._options = Options(Server(base))

@@ -11,20 +11,24 @@ from urllib.parse import quote
 
 from .errors import ConditionFailed, KvError
 from .exchange import Flow, Options, Request, check_header, json_request, send
-from .json_forms import pairs_of, to_json
+from .json_forms import check_whole, pairs_of, to_json
 from .values import (
     BYTES,
     NO_DEFAULT,
+    UNTYPED,
     Duration,
     Entries,
     Entry,
     Page,
     Value,
     check_count,
+    check_has_value,
     check_key,
-    check_whole,
     entry_of,
+    media_type_for_bytes,
     name_of,
+    reply_of,
+    to_base64,
     wire_item,
     wire_ttl,
 )
@@ -49,7 +53,9 @@ def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
     return entry_at(options, key, (yield from read(options, key)))
 
 
-def or_default(entry: Entry[Any] | None, default: Any) -> Any:
+def result_of_get(entry: Entry[Any] | None, default: Any) -> Any:
+    if entry is not None:
+        check_has_value(entry)
     if default is NO_DEFAULT:
         return entry
     return default if entry is None else entry.value
@@ -85,9 +91,10 @@ def put_request(key: str, value: Value, ttl: Duration | str | None, content_type
     # The value is here already.
     headers = {"Prefer": "return=minimal", **_headers(condition)}
     if isinstance(value, BYTES):
-        headers["Content-Type"] = content_type or "application/octet-stream"
+        data = bytes(value)
+        headers["Content-Type"] = media_type_for_bytes(data, content_type) or UNTYPED
         check_header("content type", headers["Content-Type"])
-        return Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, bytes(value), may_share=True)
+        return Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, data, may_share=True)
 
     path = path_of(key)
     body = {"value": value, **given(content_type=content_type, ttl=wire_ttl(ttl))}
@@ -101,9 +108,6 @@ def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -
     stored = (yield from put(options, key, value, ttl, None, {})).value
     if isinstance(stored, str) and options.as_bytes:
         return stored.encode()
-    if isinstance(stored, bytes) and not options.as_bytes:
-        with suppress(UnicodeDecodeError):
-            return stored.decode()
     return stored
 
 
@@ -144,14 +148,13 @@ def delete_prefix(options: Options, prefix: str) -> Flow[int]:
     return _total(options, Request("DELETE", "kv/", {"prefix": prefix}, idempotency="refused", expects="deleted"))
 
 
-def redis(options: Options, command: Iterable[str | float]) -> Flow[Any]:
-    if isinstance(command, (str, bytes)):
+def redis(options: Options, command: Iterable[str | bytes | float]) -> Flow[Any]:
+    if isinstance(command, (str, *BYTES)):
         raise TypeError('a command must be a list, such as ["GET", "a"]')
-    arguments = list(command)
-    for argument in arguments:
-        check_whole(argument)
-    response = yield from send(options, json_request("POST", "redis/", arguments, idempotency="refused", expects="result"))
-    return response["result"]
+    arguments = [{"base64": to_base64(argument)} if isinstance(argument, BYTES) else argument for argument in command]
+    request = json_request("POST", "redis/", arguments, headers={"Upstash-Encoding": "base64"}, idempotency="refused", expects="result")
+    response = yield from send(options, request)
+    return reply_of(response["result"], options.as_bytes)
 
 
 def delete(options: Options, key: str, condition: Condition) -> Flow[bool]:

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
 class KvError(Exception):
     """A failed call.
 
-    `status`, `code` and `detail` come from the server, except for the codes `unreachable`, `timeout` and `bad-answer`. For a write,
-    `outcome` is "not_applied", or "unknown" if the write may have been applied.
+    `status`, `code` and `detail` come from the server, except for the codes `unreachable`, `timeout`, `bad-answer` and
+    `wrong-type`. For a write, `outcome` is "not_applied", or "unknown" if the write may have been applied.
     """
 
     def __init__(

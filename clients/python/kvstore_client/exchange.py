@@ -19,9 +19,8 @@ from typing import Any, Callable, Literal, NamedTuple, TypeVar, Union
 from urllib.parse import urlencode
 
 from .errors import ConditionFailed, KvError
-from .json_forms import to_json
+from .json_forms import check_whole, to_json
 from .transports import Attempt, NoResponse, Response
-from .values import check_whole
 
 T = TypeVar("T")
 BASE = "/kv-store/v1/"

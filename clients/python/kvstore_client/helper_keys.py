@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 KEY_CHARS_MAX = 255
+LEASE_SUFFIX = ":lease"
 #: With the hash, this leaves room for the longest suffix, which is that of a queued job.
 KEPT_CHARS = 160
 FNV_OFFSET = 0x6C62272E07BB014262B821756295C58D
@@ -26,5 +27,10 @@ def fit_key(stem: str, suffix_chars: int) -> str:
 
 def cache_lease_key(key: str) -> str:
     """Returns the key of the lease under which a cached value is computed."""
-    suffix = ":lease"
-    return fit_key(f"{key}", len(suffix)) + suffix
+    return fit_key(f"{key}", len(LEASE_SUFFIX)) + LEASE_SUFFIX
+
+
+def check_cache_key(key: str) -> None:
+    """Rejects a key that is also the lease of another cached value."""
+    if isinstance(key, str) and key.endswith(LEASE_SUFFIX):
+        raise ValueError(f"cached reserves keys that end in {LEASE_SUFFIX} for its leases; add a suffix to {key!r}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 import itertools
 import logging
@@ -11,6 +12,7 @@ import random
 import secrets
 import threading
 import time
+from base64 import b64decode
 from collections.abc import Awaitable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -23,7 +25,7 @@ from .exchange import Flow, Options, Run, backoff
 from .helper_keys import fit_key
 from .lease import AsyncLease, Lease
 from .lease_calls import lease_seconds
-from .values import Duration, Entry, Value, check_count, duration_of, namespace
+from .values import BYTES, Duration, Entry, Value, check_count, duration_of, namespace, to_base64
 
 FIRST_SCAN_KEYS = 32
 #: A scan has to skip the recently deleted jobs, so a lone worker runs jobs from one scan for this long.
@@ -45,6 +47,10 @@ class _Attempt:
     revision: int
     task: Value
     number: int
+
+    def task_for_handler(self) -> Value:
+        """Returns a copy, so that a handler cannot change the task of the next attempt."""
+        return copy.deepcopy(self.task)
 
 
 @dataclass(frozen=True)
@@ -73,7 +79,7 @@ class _Queue:
     def item(self, task: Value, *, delay: Duration = 0) -> dict[str, Any]:
         """Returns a batch item that adds a job atomically with other writes."""
         job = f"{next(_added) % 2**32:08x}{secrets.token_hex(12)}"
-        return {"key": self._due_key(job, duration_of("delay", delay, 0)), "value": {"task": task, "attempts": 0}}
+        return {"key": self._due_key(job, duration_of("delay", delay, 0)), "value": {**_task_fields(task), "attempts": 0}}
 
     def _add(self, task: Value, delay: Duration) -> Flow[str]:
         item = self.item(task, delay=delay)
@@ -84,7 +90,8 @@ class _Queue:
         return calls.count(self._options, {"prefix": f"{self._prefix}due:"})
 
     def _failed(self) -> Flow[list[Entry[Any]]]:
-        return calls.Pages(self._options, {"prefix": f"{self._prefix}failed:"}, None).all()
+        entries = yield from calls.Pages(self._options, {"prefix": f"{self._prefix}failed:"}, None).all()
+        return [replace(entry, value=_decoded(entry.value)) for entry in entries]
 
     def _due_key(self, job: str, delay: float) -> str:
         due = (datetime.now(timezone.utc) + timedelta(seconds=delay)).isoformat(timespec="milliseconds")
@@ -111,7 +118,7 @@ class _Queue:
         entry = yield from calls.patch(self._patient, key, {"ttl": None}, {})
         if entry is None:
             return None
-        job = entry.value if isinstance(entry.value, dict) else {}
+        job = _decoded(entry.value) if isinstance(entry.value, dict) else {}
         attempt = _Attempt(key, entry.revision, job.get("task"), job.get("attempts", 0) + entry.version - 1)
         if attempt.number <= self._attempts:
             return attempt
@@ -126,7 +133,9 @@ class _Queue:
         log.error("job %s%s failed at attempt %d", self._prefix, job, attempt.number, exc_info=error)
         delay = min(self._first_delay * 2 ** min(attempt.number - 1, 32), BACKOFF_MAX)
         key = self._due_key(job, delay) if attempt.number < self._attempts else f"{self._prefix}failed:{job}"
-        value = {"task": attempt.task, "attempts": min(attempt.number, self._attempts), "error": f"{type(error).__name__}: {error}"}
+        # A surrogate in the message must not keep the failure from being recorded.
+        message = f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
+        value = {**_task_fields(attempt.task), "attempts": min(attempt.number, self._attempts), "error": message}
         items: list[dict[str, Any]] = [{"key": attempt.key, "delete": True, "if_revision": attempt.revision}, {"key": key, "value": value}]
         yield from calls.batch(self._patient, items)
 
@@ -141,7 +150,7 @@ class Queue(_Queue):
     """A job queue for threads."""
 
     def add(self, task: Value, *, delay: Duration = 0) -> str:
-        """Adds a job with a JSON-serializable task, and returns the job's ID."""
+        """Adds a job whose task is bytes or JSON-serializable, and returns the job's ID."""
         return str(self._run(self._add(task, delay)))
 
     def length(self) -> int:
@@ -188,7 +197,7 @@ class Queue(_Queue):
                 lease.check()
                 failure = None
                 try:
-                    if inspect.isawaitable(handle(attempt.task)):
+                    if inspect.isawaitable(handle(attempt.task_for_handler())):
                         raise TypeError("the handler returned an awaitable, which needs the queue of an AsyncKvStore")
                 except Exception as error:
                     failure = error
@@ -201,7 +210,7 @@ class AsyncQueue(_Queue):
     """A job queue for asyncio."""
 
     async def add(self, task: Value, *, delay: Duration = 0) -> str:
-        """Adds a job with a JSON-serializable task, and returns the job's ID."""
+        """Adds a job whose task is bytes or JSON-serializable, and returns the job's ID."""
         return str(await self._run(self._add(task, delay)))
 
     async def length(self) -> int:
@@ -249,7 +258,7 @@ class AsyncQueue(_Queue):
                     if attempt is not None:
                         failure = None
                         try:
-                            result = handle(attempt.task)
+                            result = handle(attempt.task_for_handler())
                             if inspect.isawaitable(result):
                                 await result
                         except Exception as error:
@@ -257,6 +266,18 @@ class AsyncQueue(_Queue):
                         await self._run(self._finish(attempt, failure))
                 return True
         return False
+
+
+def _task_fields(task: Value) -> dict[str, Any]:
+    return {"task": to_base64(task), "encoding": "base64"} if isinstance(task, BYTES) else {"task": task}
+
+
+def _decoded(job: Any) -> Any:
+    """Reverses `_task_fields` in a stored job."""
+    if not isinstance(job, dict) or job.get("encoding") != "base64":
+        return job
+    fields = {name: value for name, value in job.items() if name != "encoding"}
+    return {**fields, "task": b64decode(job["task"])}
 
 
 def _shuffled(keys: list[str]) -> list[str]:

@@ -15,7 +15,7 @@ from uuid import UUID
 
 
 def to_json(document: Any) -> str:
-    """Serializes a value as JSON, or raises TypeError or ValueError. A lone surrogate becomes U+FFFD."""
+    """Serializes a value as JSON, or raises TypeError or ValueError."""
     try:
         text = _ENCODER.encode(document)
     except ValueError as error:
@@ -23,7 +23,19 @@ def to_json(document: Any) -> str:
             raise
         advice = "use None, or pass a pandas Series or DataFrame directly, so that its missing values become null"
         raise ValueError(f"JSON cannot represent NaN or infinity; {advice}") from None
-    return text if text.isascii() else text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
+    check_whole(text)
+    return text
+
+
+def check_whole(text: object) -> None:
+    """Rejects a string with a surrogate, which UTF-8 cannot represent."""
+    if not isinstance(text, str) or text.isascii():
+        return
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        context = text[max(error.start - 40, 0) : error.start + 40]
+        raise ValueError(f"{context!r} contains an unpaired surrogate or bytes that are not UTF-8; store such data as bytes") from None
 
 
 def pairs_of(values: Any) -> Iterable[tuple[Any, Any]]:

@@ -12,7 +12,7 @@ from . import calls
 from .errors import ConditionFailed
 from .exchange import Flow, Options, Request, json_request, send
 from .helper_keys import cache_lease_key
-from .values import Duration, Entry, Value, duration_of, wire_ttl
+from .values import Duration, Entry, Value, check_has_value, duration_of, wire_ttl
 
 DEFAULT_TTL = 30
 #: A waiter's pauses double from the first to the longest, so it returns soon after a short computation too.
@@ -51,6 +51,7 @@ def entry_or_lease(options: Options, key: str, ttl: int, wait: Duration) -> Flow
         if held := (yield from _acquire_or_pause(options, cache_lease_key(key), "held", ttl, end, pause)):
             return held
         if entry := (yield from calls.get(options, key)):
+            check_has_value(entry)
             return entry
         pause = min(pause * 2, PAUSE_MAX)
 

@@ -11,7 +11,8 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, Optional, TypeVar, Union
 from uuid import UUID
 
-from .json_forms import to_json
+from .errors import KvError
+from .json_forms import check_whole, to_json
 
 T = TypeVar("T")
 #: A text, bytes, or anything that JSON has a form for.
@@ -24,6 +25,9 @@ Plain = TypeVar("Plain", bound=Union[str, float, list[Any], dict[str, Any], None
 #: Marks a call of `get` without a default, because None is a valid default.
 NO_DEFAULT: Any = ...
 JSON = "application/json"
+UNTYPED = "application/octet-stream"
+#: Ends the stored media type of bytes that are valid UTF-8, which the server would otherwise return just like a string.
+BYTES_PARAMETER = "; kvstore=bytes"
 CONDITIONS = ("if_revision", "if_absent", "if_present")
 #: `if_match` is not listed, because a write must not lose its condition if a revision is missing.
 OPTIONAL_FIELDS = ("value", "delete", "check", "increment", "merge", "ttl", "initial_ttl", "content_type", "encoding", "if_none_match")
@@ -34,7 +38,7 @@ class Entry(Generic[T]):
     """A key with its value, revision and timestamps."""
 
     key: str
-    #: A str, bytes, or a JSON document; None also where only keys were asked for. Bytes that are text in UTF-8 come as a str: `bytes(entry)` has them.
+    #: A str, bytes, or a JSON document; It is also None if only keys were requested, or if `elements_url` is set.
     value: T
     #: 1 at creation, one more at each update.
     version: int
@@ -44,9 +48,12 @@ class Entry(Generic[T]):
     updated_at: datetime
     expires_at: datetime | None = None
     content_type: str | None = None
+    #: Set if the key holds a large Redis collection, which has no value. This is the path from which its elements can be read.
+    elements_url: str | None = None
 
     def __bytes__(self) -> bytes:
         """Returns the value as bytes. A document is serialized as JSON."""
+        check_has_value(self)
         if isinstance(self.value, BYTES):
             return bytes(self.value)
         is_text = isinstance(self.value, str) and self.content_type != JSON
@@ -82,9 +89,17 @@ class Change(Generic[T]):
 
 def entry_of(wire: Mapping[str, Any], as_bytes: bool) -> Entry[Any]:
     value: Any = wire.get("value")
-    if wire.get("encoding") == "base64":
+    content_type = wire.get("content_type")
+    if content_type and content_type.endswith(BYTES_PARAMETER):
+        as_bytes = True
+        content_type = None if content_type == UNTYPED + BYTES_PARAMETER else content_type.removesuffix(BYTES_PARAMETER)
+
+    elements_url = wire.get("elements_url")
+    if elements_url:
+        value = None
+    elif wire.get("encoding") == "base64":
         value = b64decode(value)
-    elif as_bytes and isinstance(value, str) and wire.get("content_type") != JSON:
+    elif as_bytes and isinstance(value, str) and content_type != JSON:
         value = value.encode()
     return Entry(
         key=wire["key"],
@@ -94,8 +109,39 @@ def entry_of(wire: Mapping[str, Any], as_bytes: bool) -> Entry[Any]:
         created_at=time_of(wire["created_at"]),
         updated_at=time_of(wire["updated_at"]),
         expires_at=time_of(wire["expires_at"]) if "expires_at" in wire else None,
-        content_type=wire.get("content_type"),
+        content_type=content_type,
+        elements_url=elements_url,
     )
+
+
+def check_has_value(entry: Entry[Any]) -> None:
+    if entry.elements_url:
+        detail = f"{entry.key!r} holds a large collection, which has no single value; read its elements with redis()"
+        raise KvError(detail, code="wrong-type")
+
+
+def text_or_bytes(data: bytes) -> str | bytes:
+    """Returns the text if the bytes are valid UTF-8."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+def media_type_for_bytes(data: bytes, content_type: str | None) -> str | None:
+    """Returns the media type with which bytes must be stored so that they are read as bytes."""
+    is_text = data.isascii() or isinstance(text_or_bytes(data), str)
+    return (content_type or UNTYPED).strip() + BYTES_PARAMETER if is_text else content_type
+
+
+def reply_of(wire: Any, as_bytes: bool) -> Any:
+    """Decodes a Redis reply in which all strings but the status OK are base64."""
+    if isinstance(wire, list):
+        return [reply_of(element, as_bytes) for element in wire]
+    if not isinstance(wire, str):
+        return wire
+    data = b"OK" if wire == "OK" else b64decode(wire)
+    return data if as_bytes else text_or_bytes(data)
 
 
 def change_of(wire: Mapping[str, Any], as_bytes: bool) -> Change[Any]:
@@ -119,12 +165,6 @@ def wire_ttl(ttl: Any) -> Any:
     """Rounds a TTL up to whole seconds. None, "keep" and invalid values are passed on unchanged."""
     seconds = seconds_of(ttl)
     return math.ceil(seconds) if isinstance(seconds, float) and math.isfinite(seconds) else seconds
-
-
-def check_whole(key: object) -> None:
-    """Rejects a lone surrogate in a key, because replacing it with U+FFFD could make two keys collide."""
-    if isinstance(key, str) and not key.isascii() and any("\ud800" <= character <= "\udfff" for character in key):
-        raise ValueError(f"{key!r} contains an unpaired surrogate or bytes that are not UTF-8")
 
 
 def check_key(key: str, what: str = "key") -> None:
@@ -152,13 +192,12 @@ def namespace(prefix: str | None, default: str, name: str) -> str:
     check_key(name, "name")
     if ":" in name:
         raise ValueError(f"a name must not contain a colon; got {name!r}")
+    check_whole(prefix)
     return f"{default if prefix is None else prefix}{name}"
 
 
-def wire_value(value: Value) -> dict[str, Any]:
-    if isinstance(value, BYTES):
-        return {"value": b64encode(value).decode(), "encoding": "base64"}
-    return {"value": value}
+def to_base64(data: bytes | bytearray | memoryview) -> str:
+    return b64encode(bytes(data)).decode()
 
 
 def wire_condition(if_revision: int | None, if_absent: bool, if_present: bool) -> dict[str, int | str]:
@@ -185,8 +224,11 @@ def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     }
     check_whole(wire.get("key"))
     wire.update({name: wire_ttl(wire[name]) for name in ("ttl", "initial_ttl") if name in wire})
-    if "value" in wire:
-        wire.update(wire_value(wire["value"]))
+    if isinstance(wire.get("value"), BYTES):
+        data = bytes(wire["value"])
+        wire.update(value=to_base64(data), encoding="base64")
+        if content_type := media_type_for_bytes(data, wire.get("content_type")):
+            wire["content_type"] = content_type
     if "if_revision" in item and not isinstance(item["if_revision"], int):
         raise TypeError(f"if_revision must be the revision of an entry; got {item['if_revision']!r}")
     condition = wire_condition(item.get("if_revision"), item.get("if_absent", False), item.get("if_present", False))

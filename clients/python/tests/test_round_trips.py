@@ -52,7 +52,6 @@ FORMS: list[tuple[Any, Any]] = [
     (DAY, "2026-01-02"),
     ((1, 1.0, True, 2**70), [1, 1.0, True, 2**70]),
     ({2: "b", 1: "a"}, {"2": "b", "1": "a"}),
-    ("half \ud83c", "half \ufffd"),
     (Decimal("12.50"), "12.50"),
     (Color.RED, "red"),
     (Size.LARGE, 3),
@@ -61,7 +60,7 @@ FORMS: list[tuple[Any, Any]] = [
     ([OldOrder(day=DAY)], [{"day": "2026-01-02"}]),
     (None, None),
 ]
-BYTE_FORMS: list[tuple[Any, Any]] = [(b"<p>hi</p>", "<p>hi</p>"), (b"", ""), (b"\xef\xbb\xbfa", "\ufeffa"), (bytearray(b"\xff"), b"\xff")]
+BYTE_FORMS: list[tuple[Any, Any]] = [(b"<p>hi</p>", b"<p>hi</p>"), (b"", b""), (memoryview(b"a"), b"a"), (bytearray(b"\xff"), b"\xff")]
 
 
 class RoundTrips(WithServer):
@@ -101,7 +100,7 @@ class RoundTrips(WithServer):
         ]
         with cutting_proxy(self.server.url) as proxy, KvStore(proxy.url, token=TOKEN) as kv:
             values = [entry and entry.value for entry in kv.batch(items)]
-        self.assertEqual(values, ["2026-01-02", "abc", b"\xff", 2, {"a": 1, "b": 2}, None])
+        self.assertEqual(values, ["2026-01-02", b"abc", b"\xff", 2, {"a": 1, "b": 2}, None])
 
     def test_a_model_is_restored_from_its_value_and_can_be_merged(self) -> None:
         self.kv.put_many({UUID(int=1): ORDER}, prefix="order:")
@@ -129,5 +128,5 @@ class RoundTrips(WithServer):
         for entries in reads:
             self.assertEqual([entry.value for entry in entries], expected)
         self.assertEqual([kv.cached("text", lambda: "é") for _ in range(2)], ["é".encode()] * 2)
-        self.assertEqual(self.kv.get("raw/1", None), "abc")
+        self.assertEqual(self.kv.get("raw/1", None), b"abc")
         self.assertTrue(kv.limiter("raw", limit=1, window=60).hit(UUID(int=1)))

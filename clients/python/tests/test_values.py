@@ -62,8 +62,7 @@ class Values(WithServer):
             assert entry is not None and entry.expires_at is not None
             self.assertAlmostEqual(entry.expires_at - entry.updated_at, ttl, delta=timedelta(seconds=1))
 
-    def test_half_a_character_is_replaced_in_a_value_and_named_in_a_key(self) -> None:
-        self.assertEqual(self.stored({"\udc80": "Party \ud83c", "pair": "\ud83c\udf89"}), {"\ufffd": "Party \ufffd", "pair": "🎉"})
+    def test_half_a_character_is_named_in_a_key(self) -> None:
         half = "a\ud83c"
         calls: list[Any] = [
             lambda: self.kv.get(half),

@@ -19,6 +19,7 @@ export async function use(kv = new KvStore("/", { fetch })) {
   const theme: string = await kv.get("theme", { default: "light" });
   const day: Date = (await kv.put("day", new Date())).value;
   await kv.put("facts", [entries[0].value + (await queue.length()), nextCursor?.length, theme, day, await kv.exists("a"), (await kv.get("a"))?.version]);
+  await kv.redis(["RPUSH", "jobs", stored.bytes(), new ArrayBuffer(1), entries[0].elementsUrl ?? 1]);
   // @ts-expect-error: the prefix is an option
   kv.list("user:");
   const titles: string[] = useLive<{ title: string }>(kv, "todo/").entries.map(({ value }) => value.title);

@@ -111,7 +111,10 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
          }}).catch((error) => seen.push(error.message));",
         server.url
     ));
-    browser.wait("the existing entries", "seen.join() === 'true,text/plain,hello,current'");
+    browser.wait(
+        "the existing entries",
+        "seen.join() === 'true,text/plain,104,101,108,108,111,current'",
+    );
     expect_exit(&server.client(&["put", "page/other", "and more"], b""), 0);
     browser.wait("a change", "seen.at(-1) === 'and more'");
     drop(browser);
