@@ -6,6 +6,7 @@ mod debian;
 pub(crate) mod prometheus;
 pub(crate) mod proxied;
 pub(crate) mod readme;
+mod recipes;
 mod reference;
 mod rest_api;
 mod testing_guide;
