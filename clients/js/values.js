@@ -101,6 +101,10 @@ export function wireArgument(argument) {
 export function replyOf(wire, asBytes) {
   if (Array.isArray(wire)) return wire.map((element) => replyOf(element, asBytes));
   if (typeof wire !== "string") return wire;
+  if (wire !== "OK" && (wire.length % 4 || /[^\w+/=]/.test(wire))) {
+    const detail = "a Redis reply is not base64; check whether a proxy removes the Upstash-Encoding header";
+    throw new KvError(detail, { code: "bad-answer", detail, outcome: "unknown", isRetryable: false });
+  }
   const bytes = wire === "OK" ? new TextEncoder().encode(wire) : fromBase64(wire);
   return asBytes ? bytes : textOrBytes(bytes);
 }

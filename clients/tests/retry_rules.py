@@ -53,10 +53,14 @@ class Outages:
                 await self.fails(method, code="bad-answer")
 
     async def test_a_proxy_may_compress_a_response(self):
-        response = web.json_response({"result": "é"})
+        response = web.json_response({"result": "w6k="})
         response.enable_compression(web.ContentCoding.gzip)
         self.proxy.before = lambda seen: response
         self.assertEqual(await self.gives(step("redis", ["GET", "k"])), "é")
+
+    async def test_a_redis_reply_without_its_encoding_is_refused(self):
+        self.proxy.before = lambda seen: web.json_response({"result": ["not base64"]})
+        await self.fails(step("redis", ["LPOP", "k", 1]), code="bad-answer", outcome="unknown")
 
     async def test_a_stalled_write_has_an_unknown_outcome(self):
         self.proxy.after = lambda seen: "stall"

@@ -42,7 +42,7 @@ describe("the entry points", () => {
   });
 
   test("a custom fetch replaces node:http", async () => {
-    const fetch = async () => new Response('{"result": "custom"}');
+    const fetch = async () => new Response('{"result": "Y3VzdG9t"}');
     assert.equal(await new node.KvStore(server.url, { fetch }).redis(["PING"]), "custom");
   });
 

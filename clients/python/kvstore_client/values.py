@@ -140,7 +140,11 @@ def reply_of(wire: Any, as_bytes: bool) -> Any:
         return [reply_of(element, as_bytes) for element in wire]
     if not isinstance(wire, str):
         return wire
-    data = b"OK" if wire == "OK" else b64decode(wire)
+    try:
+        data = b"OK" if wire == "OK" else b64decode(wire, validate=True)
+    except ValueError:
+        detail = "a Redis reply is not base64; check whether a proxy removes the Upstash-Encoding header"
+        raise KvError(detail, code="bad-answer", outcome="unknown") from None
     return data if as_bytes else text_or_bytes(data)
 
 
