@@ -34,6 +34,12 @@ pub(crate) struct Health {
     cluster: Cluster,
     /// The state of this node's storage.
     storage: Storage,
+    /// The maximum size of a value on this node.
+    #[cfg_attr(test, schema(example = 16_777_216))]
+    max_value_bytes: usize,
+    /// The maximum size of a request body on this node.
+    #[cfg_attr(test, schema(example = 67_108_864))]
+    max_body_bytes: usize,
     /// Omitted if no cache is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     cache: Option<Cache>,
@@ -138,6 +144,8 @@ pub(crate) async fn health(
             disk_free_bytes: health.status.disk_free_bytes,
             disk_used_bytes: health.status.disk_used_bytes,
         },
+        max_value_bytes: api.session.limits().value_bytes_max,
+        max_body_bytes: api.session.limits().body_bytes_max,
         cache: health.status.cache.map(|cache| Cache {
             backend: cache.backend,
             mode: "fenced",
@@ -173,6 +181,8 @@ fn example(healthy: bool) -> Health {
             disk_free_bytes: Some(52_428_800_000),
             disk_used_bytes: Some(1_048_576),
         },
+        max_value_bytes: kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT,
+        max_body_bytes: kvstore_types::limits::BODY_BYTES_MAX_DEFAULT,
         cache: None,
         backup: None,
         archive: None,
