@@ -1,7 +1,7 @@
 //! Marks the exported lines that exceed the usual limit of an import. The import can then read them,
 //! and still reject any other oversized line before it has used much memory.
 
-use crate::limits::{IMPORT_LINE_BYTES_MAX, LARGE_LINE_BYTES_MAX};
+use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 pub(crate) const MARKED_START: &[u8] = b"{\"large\":true,\"key\":";
 /// An editor may add a byte order mark and a carriage return.
@@ -13,9 +13,4 @@ pub(crate) fn end_line(lines: &mut Vec<u8>, start: usize) {
     if lines.len() - start + EDITOR_BYTES_MAX > IMPORT_LINE_BYTES_MAX {
         lines.splice(start..start + "{\"key\":".len(), MARKED_START.iter().copied());
     }
-}
-
-/// Returns the maximum size of the line with this beginning.
-pub(crate) fn bytes_max(beginning: &[u8]) -> usize {
-    if beginning.starts_with(MARKED_START) { LARGE_LINE_BYTES_MAX } else { IMPORT_LINE_BYTES_MAX }
 }

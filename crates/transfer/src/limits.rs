@@ -30,7 +30,7 @@ pub(crate) const IMPORT_ERRORS_SHOWN_MAX: u64 = 20;
 /// counted.
 pub(crate) const IMPORT_LOSSES_SHOWN_MAX: usize = 5;
 /// The number of lines that are searched for a CSV header, which may be preceded by titles.
-pub(crate) const IMPORT_HEADER_LINES_MAX: usize = 10;
+pub(crate) const IMPORT_HEADER_LINES_MAX: usize = 100;
 /// The number of bytes that are searched for a CSV header. This is enough for the widest header
 /// that an export writes.
 pub(crate) const IMPORT_HEADER_BYTES_MAX: usize = 1 << 20;
@@ -41,7 +41,7 @@ pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
 /// `SPOOL_MEMORY_BYTES` in `import/input/mod.rs`, so that the search needs no temporary file. A
 /// regular file is searched to its end.
 pub(crate) const IMPORT_DECIMAL_PROBE_BYTES_MAX: u64 = 2 << 20;
-/// The maximum number of keys that are remembered to detect duplicates.
+/// The maximum number of keys that are held in memory to detect duplicates.
 pub(crate) const IMPORT_KEYS_COMPARED_MAX: usize = 3_000_000;
 /// The maximum number of bytes that an import reads ahead in a pipe, for example to detect the
 /// format from the first JSON object. These bytes are spooled to a temporary file so that they can
@@ -87,11 +87,16 @@ pub(crate) const REDIS_INLINE_BYTES_MAX: usize = 4 << 10;
 pub(crate) const REDIS_INLINE_ELEMENTS_MAX: usize = 128;
 /// The maximum size of an inline hash, which applies instead of the two limits above.
 pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAULT << 10;
+/// The maximum memory for the hash templates of an RDB file, and again for its members' expiry
+/// times, which are stored apart from the keys that they belong to.
+pub(crate) const REDIS_DUMP_TABLE_BYTES_MAX: usize = 256 << 20;
 /// The scanned members of a sorted set are sorted in runs that use this much memory.
 pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;
-/// The limit that replaces `IMPORT_LINE_BYTES_MAX` for a line that an export has marked with
-/// `"large":true`. JSON can make a value six times as large, so this is the size of the largest
-/// response that an export can read.
+/// The room that a line marked with `"large":true` has besides its largest value. It covers an
+/// escaped Redis name and the other elements of a page.
+pub(crate) const LARGE_LINE_EXTRA_BYTES: usize = 32 << 20;
+/// The limit for such a line whatever the server accepts, which is the size of the largest response
+/// that an export can read.
 pub(crate) const LARGE_LINE_BYTES_MAX: usize = kvstore_types::limits::CLIENT_ANSWER_BYTES_MAX;
 /// A request with more JSON than this is divided, or sends its only value as raw bytes.
 pub(crate) const REQUEST_JSON_BYTES_MAX: usize = 2 * IMPORT_BATCH_BYTES_MAX;

@@ -24,7 +24,7 @@ use serde_json::value::RawValue;
 pub use self::error::ImportLineError;
 use self::{
     error::{invalid_item, line_error},
-    expiry::{PutExpiry, parse_expiry_time},
+    expiry::{PutExpiry, parse_expiry_field},
     fields::{LineFields, line_text},
     metadata::entry_to_restore,
     scalars::{parse_string, parse_timestamp},
@@ -55,7 +55,6 @@ pub struct ImportLine<'a> {
     /// Whether unknown fields from a newer version were ignored. They are allowed only in a line
     /// that has a `revision`, as exported lines do.
     pub has_later_members: bool,
-    has_long_ttl: bool,
     redis_name: Option<&'a RawValue>,
     /// The document as base64, followed by an `encoding` field. This is sent in place of a document
     /// that the server would otherwise normalize.
@@ -89,7 +88,7 @@ impl<'a> ImportLine<'a> {
         let value = entry.value.ok_or_else(|| invalid_item("missing field `value`"))?;
 
         let key = parse_key(raw_key, redis_name)?;
-        let encoding = entry.encoding.map(parse_encoding).transpose()?;
+        let encoding = entry.encoding.map(|raw| parse_encoding(raw, lines)).transpose()?;
         check_value(value, encoding.as_deref())
             .map_err(|reason| line_error(format!("the value: {reason}")))?;
         let exact_value = if encoding.is_none() { exact_document(text, value) } else { None };
@@ -97,7 +96,7 @@ impl<'a> ImportLine<'a> {
         let mut expiry = PutExpiry::default();
         let contents = match lines {
             Lines::Puts(now) => {
-                let expires_at = entry.expires_at.map(parse_expiry_time).transpose()?;
+                let expires_at = entry.expires_at.map(parse_expiry_field).transpose()?;
                 expiry = PutExpiry::resolve(ttl, expires_at, now)?;
                 LineContents::Put {
                     key: raw_key,
@@ -109,7 +108,11 @@ impl<'a> ImportLine<'a> {
                 }
             }
             Lines::Entries => {
-                entry.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
+                // The field is sent unchanged, so it must also be in the server's own notation.
+                if let Some(raw) = entry.expires_at {
+                    parse_timestamp("expires_at", raw)?;
+                    parse_expiry_field(raw)?;
+                }
                 LineContents::Entry(entry_to_restore(entry, ttl)?)
             }
         };
@@ -119,18 +122,25 @@ impl<'a> ImportLine<'a> {
             has_expired: expiry.has_expired,
             expires_earlier: expiry.expires_earlier,
             has_later_members,
-            has_long_ttl: expiry.has_long_ttl,
             redis_name,
             exact_value,
             contents,
         })
     }
 
-    /// Returns whether the line's `ttl` exceeds ten years. It is read as a duration, but such a
-    /// number is often a Unix time.
+    /// Parses a time in any notation that `expires_at` accepts: RFC 3339, the same with a space
+    /// before its offset or before `UTC`, or an HTTP date.
     #[must_use]
-    pub const fn has_long_ttl(&self) -> bool {
-        self.has_long_ttl
+    pub fn parse_time(text: &str) -> Option<jiff::Timestamp> {
+        expiry::parse_time(text)
+    }
+
+    /// Parses the text of an `expires_at` field.
+    ///
+    /// # Errors
+    /// Fails if the text is not a time, or is what some languages write for an unset time.
+    pub fn parse_expiry_time(text: &str) -> Result<Timestamp, ImportLineError> {
+        expiry::parse_expiry_time(text)
     }
 
     /// Appends the item as JSON.
@@ -198,8 +208,14 @@ fn parse_key(raw_key: &RawValue, redis_name: Option<&RawValue>) -> Result<Key, I
     Ok(key)
 }
 
-fn parse_encoding(raw: &RawValue) -> Result<Cow<'_, str>, ImportLineError> {
-    parse_string(raw).map_err(|reason| line_error(format!("encoding: {reason}")))
+fn parse_encoding(raw: &RawValue, lines: Lines) -> Result<Cow<'_, str>, ImportLineError> {
+    let name = parse_string(raw).map_err(|reason| line_error(format!("encoding: {reason}")))?;
+
+    // Only a put is written again, whereas the fields of a complete entry are sent unchanged.
+    if lines != Lines::Entries && name.eq_ignore_ascii_case("base64") {
+        return Ok("base64".into());
+    }
+    Ok(name)
 }
 
 #[cfg(test)]

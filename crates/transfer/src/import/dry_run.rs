@@ -10,14 +10,13 @@ use tokio::sync::mpsc::Receiver;
 
 use super::{
     batch::{ImportBatch, ReaderMessage},
-    record::append::AppendRequest,
+    record::{append::AppendRequest, value_size::large_value_bytes},
     sender::rejection::with_key,
     state::ImportTotals,
 };
 use crate::{
     amount::{ProgressAmount, ProgressTotal},
     frontend::Frontend,
-    json::RawFields,
     limits::IMPORT_ERRORS_SHOWN_MAX,
 };
 
@@ -107,25 +106,4 @@ fn largest_element_bytes(append: &AppendRequest) -> Option<usize> {
         .iter()
         .flat_map(|element| element.as_array().map_or(slice::from_ref(element), Vec::as_slice));
     parts.filter_map(Value::as_str).map(|text| escape::to_bytes(text).len()).max()
-}
-
-/// Returns the decoded size of an item's value, or `None` if the whole item is within the limit.
-fn large_value_bytes(item: &[u8]) -> Option<usize> {
-    if item.len() <= VALUE_BYTES_MAX_DEFAULT {
-        return None;
-    }
-
-    let item = RawFields::parse(str::from_utf8(item).ok()?)?;
-    let value = item.get("value")?;
-    let Ok(text) = serde_json::from_str::<String>(value) else {
-        // A JSON document is stored as it is written.
-        return Some(value.len());
-    };
-
-    let is_base64 = item.get("encoding") == Some("\"base64\"");
-    Some(if is_base64 { base64_decoded_len(&text) } else { text.len() })
-}
-
-fn base64_decoded_len(digits: &str) -> usize {
-    digits.trim_end_matches('=').len() * 3 / 4
 }

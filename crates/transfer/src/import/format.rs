@@ -13,6 +13,10 @@ pub enum ImportFormat {
     Consul,
     Map,
     Csv,
+    /// The text format of `COPY`.
+    Postgres,
+    /// The output of `mysql --batch` or `INTO OUTFILE`.
+    Mysql,
 }
 
 /// A detected format, with the parameters that its reader needs.

@@ -33,15 +33,22 @@ mod starting_point;
 mod state;
 mod table;
 
-use std::sync::atomic::Ordering;
+use std::{
+    io::{self, Read},
+    sync::atomic::Ordering,
+};
 
-use kvstore_client::Client;
+use anyhow::Context;
+use kvstore_client::{Client, Lines};
+use kvstore_storage::{Clock, SystemClock};
 
 pub(crate) use self::batcher::losses::DataLosses;
 use self::{
     batch::OnInvalid,
     batcher::{Batcher, BatcherSettings, key_prefix::KeyPrefix},
+    lines::large_line_limit::LargeLineLimit,
     reader_queue::ReaderQueue,
+    redis::RedisDumpFormat,
     sender::main_loop::BatchSender,
     source::ImportSource,
     starting_point::StartingPoint,
@@ -84,7 +91,7 @@ impl ImportOptions {
         let (sender, receiver) = ReaderQueue::new();
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
         let batcher = self.batcher(sender, on_invalid, &source);
-        source.start(self.with_metadata, self.rows.clone(), batcher)?;
+        source.start(self.with_metadata, self.rows.clone(), LargeLineLimit::default(), batcher)?;
 
         dry_run::run(receiver, frontend, total).await
     }
@@ -102,6 +109,7 @@ impl ImportOptions {
         let bytes_read = source.bytes_read_counter();
         let total = source.total();
         let mut start = StartingPoint::find(self, client.url(), &source)?;
+        let earlier_part = self.read_earlier_part(&mut source, start.state.offset())?;
         if let ImportSource::Input(input, _) = &mut source {
             start.state.seek_to_offset(input)?;
         }
@@ -123,11 +131,15 @@ impl ImportOptions {
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Stop };
         let mut batcher = self.batcher(sender, on_invalid, &source);
         batcher.resume(state.offset(), state.input_totals());
+        if let Some(earlier_part) = earlier_part {
+            batcher.remember_keys_of(earlier_part);
+        }
+        let large_lines = LargeLineLimit::of_server(client.clone());
 
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
             BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
-        source.start(self.with_metadata, self.rows.clone(), batcher)?;
+        source.start(self.with_metadata, self.rows.clone(), large_lines, batcher)?;
         let outcome = batch_sender.run(receiver, frontend).await;
 
         let is_done = matches!(outcome, Ok(ImportOutcome::Done(_)));
@@ -140,6 +152,32 @@ impl ImportOptions {
         Ok(ImportReport { outcome, stored_totals: batch_sender.totals(), can_resume })
     }
 
+    /// Reads the part of the input that an interrupted import has stored, without consuming it. The
+    /// returned batcher knows its keys, which the rest of the input must not repeat.
+    fn read_earlier_part(
+        &self,
+        source: &mut ImportSource,
+        bytes: u64,
+    ) -> anyhow::Result<Option<Batcher>> {
+        if bytes == 0 || self.skip_invalid {
+            return Ok(None);
+        }
+        let mut batcher = self.batcher(ReaderQueue::discarding(), OnInvalid::Skip, source);
+        let ImportSource::Input(input, _) = source else { return Ok(None) };
+
+        let parse_mode = Lines::Puts(SystemClock::default().now());
+        let read = input.look_ahead(|reader| {
+            let limit = LargeLineLimit::default();
+            match lines::read(&mut reader.take(bytes), || parse_mode, &limit, &mut batcher) {
+                Err(error) if error.is::<io::Error>() => Err(error),
+                // Any other error means that the input has changed, which the caller checks next.
+                _ => Ok(()),
+            }
+        });
+        read.context("cannot search the stored lines for repeated keys; use --skip-invalid")?;
+        Ok(Some(batcher))
+    }
+
     fn batcher(
         &self,
         sender: ReaderQueue,
@@ -149,17 +187,22 @@ impl ImportOptions {
         let read = source.bytes_read_counter();
         let bytes_read = Box::new(move || read.load(Ordering::Relaxed));
 
-        // A Redis source needs no check for repeated keys, because its keys are distinct. It also
-        // needs no prefix here, because `RedisWriter` inserts `--prefix` after the database prefix.
+        // A Redis source needs no prefix here, because `RedisWriter` inserts `--prefix` after the
+        // database prefix.
         let is_redis = !matches!(source, ImportSource::Input(..));
         let prefix = if is_redis { "" } else { self.rows.prefix() };
+
+        let has_distinct_keys = matches!(
+            source,
+            ImportSource::Redis(..) | ImportSource::RedisDump(_, RedisDumpFormat::Rdb(_), _)
+        );
 
         let settings = BatcherSettings {
             on_invalid,
             prefix: KeyPrefix(prefix.to_owned()),
             // A restore can write each key only once, so it treats a duplicate as invalid.
             last_duplicate_wins: !self.with_metadata,
-            reports_repeated_keys: !is_redis,
+            reports_repeated_keys: !has_distinct_keys,
             detects_documents: self.detects_documents,
         };
         Batcher::new(sender, settings, bytes_read)

@@ -41,7 +41,7 @@ pub(super) fn read_indented(
     parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    while json.peek()?.is_some() {
+    while json.peek_document()?.is_some() {
         let item = JsonItem { json: json::on_one_line(json.value()?), warning: None };
         push_item(Ok(item), parse_mode(), batcher)?;
     }
@@ -60,7 +60,7 @@ pub(super) fn read_rows(
         return read_pages(json, source, rows_field, &parse_mode, batcher);
     }
 
-    while json.peek()?.is_some() {
+    while json.peek_document()?.is_some() {
         read_row_or_array(json, source, &parse_mode, batcher)?;
     }
     Ok(())
@@ -77,7 +77,7 @@ fn read_pages(
     let mut pages_without_rows = 0;
     let mut next_page_field = None;
 
-    while json.peek()?.is_some() {
+    while json.peek_document()?.is_some() {
         let page = read_page(json, source, rows_field, parse_mode, batcher)?;
         next_page_field = page.next_page_field;
         if !page.has_rows {
@@ -87,13 +87,15 @@ fn read_pages(
 
     if pages_without_rows > 0 {
         let pages = kvstore_text::counted(pages_without_rows, "page", "pages");
-        batcher.note(format!("skipped {pages} without the field {rows_field:?}"))?;
+        let reason = format!("skipped {pages} without the field {rows_field:?}");
+        batcher.report_missing(pages_without_rows, reason)?;
     }
     if let Some(name) = next_page_field {
-        batcher.note(format!(
+        let reason = format!(
             "the field {name:?} of the last page shows that more rows follow; import the remaining \
              pages too"
-        ))?;
+        );
+        batcher.report_missing(1, reason)?;
     }
     Ok(())
 }
@@ -160,9 +162,7 @@ fn push_item(
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let parsed = match item {
-        Ok(item) => {
-            parse_line(item.json.as_bytes(), parse_mode, &mut json).or_warning(item.warning)
-        }
+        Ok(item) => parse_line(item.json.as_bytes(), parse_mode, &mut json).or_note(item.warning),
         Err(reason) => ParsedLine::Invalid(reason),
     };
     batcher.push(SourceRecord::from_entry(parsed))

@@ -18,7 +18,8 @@ pub(super) struct ImportStopped;
 
 /// The reader thread's end of the queue.
 pub(super) struct ReaderQueue {
-    sender: Sender<ReaderMessage>,
+    /// `None` if the messages are discarded.
+    sender: Option<Sender<ReaderMessage>>,
     runtime: Handle,
 }
 
@@ -26,23 +27,34 @@ impl ReaderQueue {
     /// Must be called within a Tokio runtime.
     pub(super) fn new() -> (Self, Receiver<ReaderMessage>) {
         let (sender, receiver) = mpsc::channel(IMPORT_QUEUED_MESSAGES_MAX);
-        (Self { sender, runtime: Handle::current() }, receiver)
+        (Self { sender: Some(sender), runtime: Handle::current() }, receiver)
+    }
+
+    /// Returns a queue for a pass over the input that stores nothing.
+    pub(super) fn discarding() -> Self {
+        Self { sender: None, runtime: Handle::current() }
     }
 
     /// Blocks until the queue has capacity for the message.
     pub(super) fn send(&self, message: ReaderMessage) -> Result<(), ImportStopped> {
+        let Some(sender) = &self.sender else { return Ok(()) };
+
         let is_large = matches!(&message, ReaderMessage::ImportBatch(batch) if batch.is_large());
         if is_large {
-            self.wait_for_room(IMPORT_QUEUED_MESSAGES_MAX - 1)?;
-        } else if self.sender.capacity() == 0 {
-            self.wait_for_room(IMPORT_QUEUED_MESSAGES_MAX / 2)?;
+            self.wait_for_room(sender, IMPORT_QUEUED_MESSAGES_MAX - 1)?;
+        } else if sender.capacity() == 0 {
+            self.wait_for_room(sender, IMPORT_QUEUED_MESSAGES_MAX / 2)?;
         }
 
-        self.sender.blocking_send(message).map_err(|_| ImportStopped)
+        sender.blocking_send(message).map_err(|_| ImportStopped)
     }
 
-    fn wait_for_room(&self, messages: usize) -> Result<(), ImportStopped> {
-        let room = self.runtime.block_on(self.sender.reserve_many(messages));
+    fn wait_for_room(
+        &self,
+        sender: &Sender<ReaderMessage>,
+        messages: usize,
+    ) -> Result<(), ImportStopped> {
+        let room = self.runtime.block_on(sender.reserve_many(messages));
         room.map(drop).map_err(|_| ImportStopped)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use kvstore_client::Lines;
 use kvstore_storage::{Clock, SystemClock};
 
@@ -11,7 +11,8 @@ use super::{
     format::DetectedFormat,
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
-    lines, objects,
+    lines::{self, large_line_limit::LargeLineLimit},
+    objects,
     other_stores::etcd_and_consul,
     redis::{self, KeySelection, RedisDumpFormat, RedisSource},
     rows::options::RowOptions,
@@ -60,6 +61,7 @@ impl ImportSource {
         mut self,
         with_metadata: bool,
         rows: RowOptions,
+        large_lines: LargeLineLimit,
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
         // Messages cite line numbers only for `DetectedFormat::Lines`, the one resumable format.
@@ -76,7 +78,7 @@ impl ImportSource {
         std::thread::Builder::new()
             .name("reader".into())
             .spawn(move || {
-                let result = self.read(&rows, &parse_mode, &mut batcher);
+                let result = self.read(&rows, &parse_mode, &large_lines, &mut batcher);
                 batcher.end(result);
             })
             .context("failed to start the reader thread")?;
@@ -88,12 +90,15 @@ impl ImportSource {
         &mut self,
         rows: &RowOptions,
         parse_mode: &impl Fn() -> Lines,
+        large_lines: &LargeLineLimit,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
         match self {
-            Self::Input(input, format) => read_input(input, format, rows, parse_mode, batcher)?,
+            Self::Input(input, format) => {
+                read_input(input, format, rows, parse_mode, large_lines, batcher)?;
+            }
             Self::RedisDump(input, format, selection) => {
-                redis::read_dump(input.reader(), *format, selection, batcher)?;
+                redis::read_dump(input.reader(), format, selection, batcher)?;
             }
             Self::Redis(redis, selection) => redis.read(selection, batcher)?,
         }
@@ -122,10 +127,13 @@ fn read_input(
     format: &DetectedFormat,
     rows: &RowOptions,
     parse_mode: impl Fn() -> Lines,
+    large_lines: &LargeLineLimit,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let result = match format {
-        DetectedFormat::Lines => return lines::read(input, parse_mode, batcher),
+        DetectedFormat::Lines => {
+            return lines::read(input.reader(), parse_mode, large_lines, batcher);
+        }
         DetectedFormat::Csv(header) => {
             return table::read(input, header, rows, parse_mode, batcher);
         }
@@ -137,6 +145,7 @@ fn read_input(
         }
         DetectedFormat::Map { warning } => {
             if let Some(warning) = warning {
+                ensure!(batcher.skips_invalid(), "{warning}");
                 batcher.note(warning.clone())?;
             }
             objects::read_map(&mut JsonReader::new(input.reader()), parse_mode, batcher)

@@ -6,7 +6,7 @@
 //! The import therefore reads the file twice. In the first pass, the *probe*, it passes cells to
 //! `parse` until the separator is decided. It then calls `end_probe` and parses all cells.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 use kvstore_text::shorten;
 
@@ -22,13 +22,12 @@ pub(crate) struct NumberReader {
     /// The configured separator, or the usual one for the file's delimiter.
     pub(crate) default: DecimalSeparator,
     state: RefCell<SeparatorState>,
-    ambiguity_warning: OneTimeWarning,
 }
 
 enum SeparatorState {
     /// The probe is looking for an unambiguous number, and ignores ambiguous ones.
     Probing,
-    /// The probe has found no unambiguous number, so the next number with a separator decides.
+    /// The probe has found no unambiguous number, so an ambiguous one is an error.
     Undecided,
     /// A number with the other separator is an error.
     Decided(Decision),
@@ -51,11 +50,7 @@ impl NumberReader {
             }
             None => SeparatorState::Probing,
         };
-        Self {
-            default: dialect.decimal(delimiter),
-            state: RefCell::new(state),
-            ambiguity_warning: OneTimeWarning::default(),
-        }
+        Self { default: dialect.decimal(delimiter), state: RefCell::new(state) }
     }
 
     pub(crate) fn is_decided(&self) -> bool {
@@ -66,11 +61,6 @@ impl NumberReader {
         if !self.is_decided() {
             self.state.replace(SeparatorState::Undecided);
         }
-    }
-
-    /// Returns a warning once if an ambiguous number may have been misread.
-    pub(crate) fn take_warning(&self) -> Option<String> {
-        self.ambiguity_warning.take()
     }
 
     /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a
@@ -106,7 +96,7 @@ impl NumberReader {
             }
             SeparatorState::Undecided => {
                 if is_ambiguous(cell) {
-                    self.require_default_separator(cell, separator)?;
+                    return Err(ambiguous(cell));
                 }
                 *state = SeparatorState::decided_by(cell, separator);
             }
@@ -131,38 +121,10 @@ impl NumberReader {
             ));
         }
 
-        // Warn if an ambiguous number is read with an unusual separator. Otherwise, one stray `1.5`
-        // in a German file would silently turn `1.250` (meaning 1250) into 1.25.
-        let may_be_misread = separator != self.default && is_ambiguous(cell);
-        if may_be_misread {
-            self.ambiguity_warning.raise(|| format!(
-                "{cell} is ambiguous and was read with a decimal {name}, because {reason}; if the \
-                 {name} marks thousands, save numbers without it, or else confirm it with --decimal"
-            ));
+        // Otherwise, one stray `1.5` in a German file would turn `1.250` (meaning 1250) into 1.25.
+        if separator != self.default && is_ambiguous(cell) {
+            return Err(ambiguous(cell));
         }
-        Ok(())
-    }
-
-    /// Lets an ambiguous number decide only for the default separator, and warns about it.
-    fn require_default_separator(
-        &self,
-        cell: &str,
-        separator: DecimalSeparator,
-    ) -> Result<(), String> {
-        if separator != self.default {
-            return Err(format!(
-                "{cell} is ambiguous, because the separator could mark thousands or decimals; \
-                 save numbers without thousands separators, or set --decimal"
-            ));
-        }
-
-        let name = name(separator);
-        self.ambiguity_warning.raise(|| {
-            format!(
-                "{cell} is ambiguous and was read with a decimal {name}; if the {name} marks \
-                 thousands, save numbers without it, or else confirm it with --decimal"
-            )
-        });
         Ok(())
     }
 }
@@ -175,24 +137,11 @@ impl SeparatorState {
     }
 }
 
-/// A warning that is shown only the first time that it is raised.
-#[derive(Default)]
-struct OneTimeWarning {
-    was_raised: Cell<bool>,
-    text: Cell<Option<String>>,
-}
-
-impl OneTimeWarning {
-    fn raise(&self, text: impl FnOnce() -> String) {
-        if !self.was_raised.get() {
-            self.was_raised.set(true);
-            self.text.set(Some(text()));
-        }
-    }
-
-    fn take(&self) -> Option<String> {
-        self.text.take()
-    }
+fn ambiguous(cell: &str) -> String {
+    format!(
+        "{cell} is ambiguous, because the separator could mark thousands or decimals; save numbers \
+         without thousands separators, or set --decimal"
+    )
 }
 
 /// Turns `.5` into `0.5` and `-.5` into `-0.5`, because JSON requires a digit before the point.

@@ -4,7 +4,7 @@ import { Items, quoted } from "./items.js";
 import { formOfJson, readJson } from "./json-import.js";
 import { findHeader, likelyNames } from "./table-header.js";
 import { readTable } from "./table-import.js";
-import { startsWithSection, unknownFormat } from "./unknown-format.js";
+import { startsWithSection, UNKNOWN_FORMAT, UTF_16_PART } from "./unknown-format.js";
 
 /** Files that are no text, by their first bytes. */
 const SIGNATURES = [
@@ -24,6 +24,9 @@ const BINARY = "The file is binary data, UTF-32, or UTF-16 without a byte order 
 /** Returns whether a text starts with too many control characters. */
 const isBinary = (text) => text.slice(0, 10_000).replace(/[^\0-\x08\x0e-\x19]/gu, "").length > Math.min(text.length, 10_000) / 64;
 
+/** Returns whether a later line starts with a byte order mark of UTF-16. */
+const hasUtf16Part = (bytes) => bytes.some((byte, at) => byte === 0x0a && ["255,254", "254,255"].includes(bytes.subarray(at + 1, at + 3).join()));
+
 /** The text of a file in UTF-8, or in UTF-16 with a byte order mark. */
 export function decode(bytes) {
   const first = String.fromCharCode(...bytes.subarray(0, 512));
@@ -33,6 +36,7 @@ export function decode(bytes) {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
+    if (encoding === "utf-8" && hasUtf16Part(bytes)) throw new Error(`The file cannot be read, because ${UTF_16_PART}.`);
     if (isBinary(new TextDecoder(encoding).decode(bytes.subarray(0, 10_000)))) throw new Error(BINARY);
     throw new Error(`The file is not ${encoding.toUpperCase()}. Save it as UTF-8, or as “CSV UTF-8” in a spreadsheet, or use kvstore import --encoding.`);
   }
@@ -50,11 +54,8 @@ export function examine(text, fileName, { delimiter } = {}) {
   if (/^\s*[{[]/u.test(text) && !startsWithSection(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
   // Lines of JSON below something else are no table, though they have commas.
   if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
-  // A title may contain a bar too, but then the next row has none.
-  const hasBars = !delimiter && /^[^,;\t\r\n|]*\|[^,;\t\r\n]*(?:\s*$|[\r\n]+[^\r\n|]*\|)/u.test(text.slice(0, 10_000));
-  const resembled = !header && hasBars ? "CSV with the delimiter '|'" : undefined;
-  const keys = resembled ? [] : header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
-  const question = keys.length ? "Choose the column that contains the keys." : unknownFormat(resembled);
+  const keys = header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
+  const question = keys.length ? "Choose the column that contains the keys." : UNKNOWN_FORMAT;
   return { isTable: true, form: header?.kind ?? "rows", keys, question };
 }
 
@@ -69,5 +70,5 @@ export function read(text, examined, options) {
   if (examined.isTable && !header) throw new Error(examined.keys.length ? `The file has no column ${quoted(options.key)}.` : examined.question);
   const notes = header ? readTable(text, header, options, items) : readJson(examined, options, items);
   items.dropExpiredHashes();
-  return { all: items.all, warnings: [...notes, ...items.warnings] };
+  return { all: items.all, warnings: [...(notes ?? []), ...items.warnings] };
 }

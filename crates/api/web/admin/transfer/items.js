@@ -7,8 +7,10 @@ const KEY_CHARS_MAX = 255;
 const EXAMPLES_MAX = 5;
 const EXAMPLE_CHARS_MAX = 60;
 const TTL_SECONDS_MAX = 315_360_000;
+/** Some languages write an unset time as the year 1, or as the start of 1970 in any time zone. */
+const UNSET_TIMES_END = Date.UTC(1970, 0, 2);
 const EXPIRES_AT_MAX = Date.UTC(9999, 0);
-export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged", "redis_name"];
+export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged", "large", "redis_name"];
 
 export const quoted = JSON.stringify;
 
@@ -21,9 +23,30 @@ export function at(place, work) {
   }
 }
 
-/** `{time, hasZone}` of RFC 3339, or of a date with perhaps a time of day, which is taken as UTC; null for anything else. */
+/**
+ * Refuses an entry that can only be stored by dropping or guessing something.
+ * @param {string} key
+ * @param {string} loss
+ * @returns {never}
+ */
+export function refuseLoss(key, loss) {
+  throw new Error(`the entry ${quoted(key)} ${loss}; to import the file anyway, use kvstore import --skip-invalid on the command line`);
+}
+
+/**
+ * Converts an HTTP date, and the other spellings of UTC and of "never", to RFC 3339.
+ * @param {string} text
+ */
+function respelledTime(text) {
+  const [, day, month, year, rest] = /^(?:[A-Z]{3}, )?(\d\d?) ([A-Z]{3}) (\d{4})( .*)$/u.exec(text) ?? [];
+  const monthNumber = "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC".split(" ").indexOf(month) + 1;
+  const ordered = day ? `${year}-${String(monthNumber).padStart(2, "0")}-${day.padStart(2, "0")}${rest}` : text;
+  return ordered.replace(/(?: \+0000)? (?:UTC|GMT)$/u, "Z").replace(/^INFINITY$/u, "9999-12-31T00:00Z");
+}
+
+/** `{time, hasZone}` of RFC 3339 or an HTTP date, or of a date with perhaps a time of day, which is taken as UTC; null for anything else. */
 export function readTime(text) {
-  const [, day, clock = "00:00", zone] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?)?$/u.exec(text.toUpperCase()) ?? [];
+  const [, day, clock = "00:00", zone] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?)?$/u.exec(respelledTime(text.toUpperCase())) ?? [];
   const time = Date.parse(`${day}T${clock}${zone?.length === 3 ? `${zone}:00` : zone ?? "Z"}`);
   // JavaScript takes the 30th of February.
   return Number.isNaN(time) || !new Date(day).toISOString().startsWith(day) ? null : { time, hasZone: Boolean(zone) };
@@ -47,7 +70,8 @@ function checkedKey(entry, prefix) {
 function checkEncoding(entry) {
   const encoding = string(entry, "encoding");
   if (encoding === null) return;
-  if (encoding !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, but it must be "base64" or omitted`);
+  if (encoding.toLowerCase() !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, but it must be "base64" or omitted`);
+  entry.set("encoding", '"base64"');
   const digits = string(entry, "value");
   if (digits === null || digits.length % 4 || !/^[A-Za-z\d+/]*={0,2}$/.test(digits)) throw new Error("the value is not base64");
 }
@@ -102,11 +126,14 @@ export class Tally {
 function seconds(json) {
   const text = json.replaceAll('"', "").trim();
   if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a positive integer, or be empty for no expiry; got ${json}`);
+  if (Number(text) > TTL_SECONDS_MAX) {
+    throw new Error(`"ttl" can be at most ${TTL_SECONDS_MAX} seconds (ten years), but is ${text}; if it is a Unix time, convert it to a date in expires_at, and if the value should not expire, leave it empty`);
+  }
   return Number(text);
 }
 
 export class Items {
-  /** By key: `{key, place, json, expiresAt}`. Of two with one key the later counts. A collection in lines has `appends`, and may have no `json`. */
+  /** By key: `{key, place, json, expiresAt}`. A collection in lines has `appends`, and may have no `json`. */
   #items = new Map();
   /** How many entries each warning is of. */
   #warnings = new Tally();
@@ -137,12 +164,9 @@ export class Items {
     this.#warnings.add(text, key && quoted(whole.length > EXAMPLE_CHARS_MAX ? `${whole.slice(0, EXAMPLE_CHARS_MAX)}…` : whole));
   }
 
-  /**
-   * @param {string} key
-   * @param {boolean} replaces
-   */
-  #checkRepetition(key, replaces) {
-    if (this.#seen.has(key)) this.warn(replaces ? "replaced an earlier row with the same key" : "repeated the key of an earlier row", key.slice(this.#prefix.length));
+  /** @param {string} key */
+  #checkRepetition(key) {
+    if (this.#seen.has(key)) refuseLoss(key, "has the same key as an earlier row");
     this.#seen.add(key);
   }
 
@@ -165,9 +189,8 @@ export class Items {
     checkContentType(entry);
     const { ttl, expiresAt } = this.#expiry(entry);
     const hasExpired = expiresAt <= Date.now();
-    this.#checkRepetition(key, !hasExpired);
+    this.#checkRepetition(key);
     if (hasExpired) {
-      this.#items.delete(key);
       this.warn("had expired, and will not be stored");
       return;
     }
@@ -181,10 +204,15 @@ export class Items {
   #append(entry, place) {
     const { json, replaces, hasOnlyExpiredFields } = parseAppendLine(entry);
     const key = checkedKey(entry, this.#prefix);
+    const { type, elements } = JSON.parse(json);
+    // Zero is what some programs write for a field that does not expire.
+    if (type === "hash" && elements.some((field) => Array.isArray(field) && /^0+$/u.test(field[2]))) throw new Error("a field has an invalid expiry time, which must be later than 1970-01-01");
     const { ttl, expiresAt = ttl && Date.now() + 1000 * ttl } = this.#expiry(entry);
-    if (replaces && key !== this.#lastCollection) this.#checkRepetition(key, !(expiresAt <= Date.now()));
+    if (replaces && key !== this.#lastCollection) this.#checkRepetition(key);
     this.#lastCollection = key;
     if (replaces) this.#items.delete(key);
+    // An export deletes a collection before it reads it again.
+    if (replaces && !elements.length) this.#seen.delete(key);
     if (expiresAt <= Date.now()) {
       if (!this.#expired.has(key)) this.warn("had expired, and will not be stored");
       this.#expired.add(key);
@@ -213,7 +241,7 @@ export class Items {
     for (const name of entry.keys()) {
       if (ITEM_MEMBERS.includes(name)) continue;
       if (!entry.has("revision")) throw new Error(`the field ${quoted(name)} is unknown`);
-      this.warn(`had the field ${quoted(name)} from a newer version, which is not kept`);
+      refuseLoss(string(entry, "key"), `has the field ${quoted(name)}, which is unknown to this version`);
     }
   }
 
@@ -223,11 +251,9 @@ export class Items {
     if (given !== "null" && end !== null) throw new Error('it has both "ttl" and "expires_at"; specify only one');
     const time = end !== null && readTime(end);
     if (end !== null && !time?.hasZone) throw new Error(`"expires_at" is not a timestamp such as 2026-11-22T21:00:00Z: ${quoted(end)}`);
-    const ttl = time ? (time.time - Date.now()) / 1000 : seconds(given);
-    if (ttl <= TTL_SECONDS_MAX) return time ? { expiresAt: time.time } : { ttl };
-    const expiresAt = time ? time.time : Date.now() + 1000 * ttl;
-    if (expiresAt > EXPIRES_AT_MAX) this.warn("had an expiry time after 9999-01-01, and will expire on that day");
-    else if (!time) this.warn("had a ttl of more than ten years, which was read as a duration in seconds (if it is a Unix time, convert it to a date in expires_at)");
-    return { expiresAt: Math.min(expiresAt, EXPIRES_AT_MAX) };
+    if (!time) return { ttl: seconds(given) };
+    if (time.time < UNSET_TIMES_END) throw new Error('"expires_at" must be later than 1970-01-01; omit it or leave it empty or null if the value should not expire');
+    if (time.time > EXPIRES_AT_MAX) this.warn("had an expiry time after 9999-01-01, and will expire on that day");
+    return { expiresAt: Math.min(time.time, EXPIRES_AT_MAX) };
   }
 }

@@ -5,10 +5,10 @@
 import { isAppendLine } from "../collections/append-lines.js";
 import { documents, elements, memberList, members, object, withoutLineBreaks } from "../json.js";
 import { counted } from "../words.js";
-import { at, ITEM_MEMBERS, keyWarning, quoted } from "./items.js";
+import { at, ITEM_MEMBERS, keyWarning, quoted, refuseLoss } from "./items.js";
 import { isNumber } from "./numbers.js";
 import { entriesOfEtcd, fromEtcd, isOfConsulApi, isOfEtcd, isRedisDumpObject, OTHER_MEMBERS, translated } from "./other-stores.js";
-import { mapWarnings } from "./wrapped-map.js";
+import { mapProblem } from "./wrapped-map.js";
 
 /** What APIs put beside the rows of a page, in small letters and without underscores. */
 const OF_PAGES = ["page", "perpage", "count", "total", "totalitems", "totalcount", "totalrows", "offset", "hasmore", "next", "nextcursor", "nextpagetoken"];
@@ -17,7 +17,8 @@ const KEY_CHOICES_MAX = 100;
 const KEY_DEPTH_MAX = 3;
 
 const isObject = (json) => json.startsWith("{");
-const isItem = (entry) => (entry.has("key") && entry.has("value")) || isAppendLine(entry) || isOfConsulApi(entry);
+const nameInAnyCase = (entry, wanted) => [...entry.keys()].find((name) => name.toLowerCase() === wanted);
+const isItem = (entry) => ["key", "value"].every((name) => nameInAnyCase(entry, name)) || isAppendLine(entry) || isOfConsulApi(entry);
 const foreignMembers = (entry) => [...entry.keys()].filter((name) => !ITEM_MEMBERS.includes(name) && !OTHER_MEMBERS.includes(name));
 const numbered = (list) => list.map((json, index) => ({ json, place: `Item ${index + 1}` }));
 
@@ -40,11 +41,11 @@ function rowsOfPage(entry) {
   return hasPaging || name?.toLowerCase() === "items" ? name : undefined;
 }
 
-/** Returns a warning if the last page of a file announces another page. */
+/** Returns a message if the last page of a file announces another page. */
 function missingPages({ json }) {
   const announces = ([name, value]) => /^(?:hasmore|next(?:cursor|token|pagetoken)?|lastevaluatedkey)$/iu.test(name.replaceAll("_", "")) && !["null", "false", "0", '""'].includes(value);
   const found = isObject(json) && [...members(json)].findLast(announces);
-  return found ? [`The field ${quoted(found[0])} of the last page shows that more rows follow. Import the remaining pages too.`] : [];
+  return found ? [`The field ${quoted(found[0])} of the last page shows that more rows follow.`] : [];
 }
 
 /** The objects of a file, out of the arrays or the pages that hold them. */
@@ -80,7 +81,7 @@ export function formOfJson(text, fileName) {
     const within = isBatch ? "items" : isItem(first) ? undefined : rowsOfPage(first);
     const objects = objectsOf(parts, within);
     const lacking = within === undefined ? 0 : parts.filter((part) => isObject(part.json) && !members(part.json).has(within)).length;
-    const notes = lacking ? [`Skipped ${counted(lacking, "page", "pages")} without the field ${quoted(within)}.`] : [];
+    const notes = lacking ? [`The file has ${counted(lacking, "page", "pages")} without the field ${quoted(within)}.`] : [];
     if (within !== undefined) notes.push(...missingPages(parts.at(-1)));
     const entry = objects.length && isObject(objects[0].json) ? members(objects[0].json) : null;
     if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects, notes };
@@ -95,7 +96,11 @@ export function formOfJson(text, fileName) {
   const within = rowsOfPage(first);
   const isLines = /\.(?:ndjson|jsonl)$/iu.test(fileName) && !json.includes("\n");
   const other = within !== undefined ? `a page with rows in ${quoted(within)}` : (resemblesItem(first) || isLines) && "a single row";
-  if (!other) return { form: "map", whole: json, notes: mapWarnings(first, arrayOfRows(first)) };
+  if (!other) {
+    const problem = mapProblem(first, arrayOfRows(first));
+    if (!problem) return { form: "map", whole: json };
+    return { form: "rows", question: `${problem} If this is intended, choose “Each field is an entry”.`, mayBeMap: true, keys: [], whole: json };
+  }
   const notes = within === undefined ? [] : missingPages(parts[0]);
   return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: json, notes };
 }
@@ -120,12 +125,13 @@ function fieldsOfItem(json) {
   return fields;
 }
 
-/** Adds the entries of a file in this form to `items`, and returns warnings about the file. Rows need the option `key`, or `isMap`, and take `keyField`. */
+/** Adds the entries of a file in this form to `items`. Rows need the option `key`, or `isMap`, and take `keyField`. */
 export function readJson({ form, objects, whole, notes = [] }, { key, keyField, isMap }, items) {
   if (form === "map" || isMap) {
     for (const [name, json] of memberList(whole)) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
-    return isMap ? [] : notes;
+    return;
   }
+  if (notes.length) throw new Error(`${notes.join(" ")} To import the file anyway, use kvstore import --skip-invalid on the command line.`);
   const [dropped, ...nested] = form === "rows" && keyField === "drop" ? keyPath(key) : [];
   if (nested.length) throw new Error("The import cannot remove a nested field, so keep the key field.");
   let startsWithConsul;
@@ -138,13 +144,13 @@ export function readJson({ form, objects, whole, notes = [] }, { key, keyField, 
       return;
     }
     const { entry, loses, isConsul = false } = (form === "etcd" ? fromEtcd : translated)(fieldsOfItem(place.startsWith("Line") ? withoutLineBreaks(json) : json));
+    const capitalized = ["key", "value"].filter((name) => !entry.has(name)).map((name) => nameInAnyCase(entry, name)).find(Boolean);
+    if (capitalized) throw new Error(`it has the field ${quoted(capitalized)}, but the fields of an entry must be in lowercase; rename them, or use kvstore import --key`);
     items.add(entry, place);
     startsWithConsul ??= isConsul;
     const isUndecoded = startsWithConsul && !isConsul && !isAppendLine(entry);
-    for (const warning of [loses, isUndecoded && "did not have the Consul format of the first entry, so the value was not decoded"]) {
-      if (warning) items.warn(warning, JSON.parse(entry.get("key")));
-    }
+    const loss = loses || (isUndecoded && "does not have the Consul format of the first entry");
+    if (loss) refuseLoss(JSON.parse(entry.get("key")), loss);
   };
   for (const { json, place } of objects) at(place, () => add(json, place));
-  return notes;
 }

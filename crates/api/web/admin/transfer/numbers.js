@@ -24,14 +24,15 @@ export const decimalOf = (delimiter, given) => given || (delimiter === ";" ? ","
 const SEPARATOR_NAMES = { ".": "point", ",": "comma" };
 const NUMBER_SHOWN_CHARS = 30;
 
+/** @param {string} text */
+const ambiguous = (text) => new Error(`${text} is ambiguous; save numbers without a thousands separator, or choose the decimal separator`);
+
 /** Reads the numbers of a file with one decimal separator, by the rules of `crates/transfer/src/table/number_reader.rs`. */
 export class NumberReader {
   /** While this is set, an ambiguous number does not decide the separator. */
   isProbing = true;
   /** @type {{separator: string, reason: string} | undefined} */
   decision;
-  /** @type {string | undefined} */
-  warning;
 
   /**
    * @param {string} delimiter
@@ -55,9 +56,7 @@ export class NumberReader {
     if (!separator) return number;
     const [name, shown] = [SEPARATOR_NAMES[separator], text.length > NUMBER_SHOWN_CHARS ? `${text.slice(0, NUMBER_SHOWN_CHARS)}…` : text];
     if (separator === this.decision?.separator) {
-      if (separator !== this.default && isAmbiguous(text)) {
-        this.warning ??= `${text} is ambiguous and was read with a decimal ${name}, because ${this.decision.reason}. If the ${name} marks thousands, save numbers without it.`;
-      }
+      if (separator !== this.default && isAmbiguous(text)) throw ambiguous(text);
       return number;
     }
     if (this.decision) {
@@ -65,8 +64,7 @@ export class NumberReader {
     }
     if (isAmbiguous(text)) {
       if (this.isProbing) return number;
-      if (separator !== this.default) throw new Error(`${text} is ambiguous; save numbers without a thousands separator, or choose the decimal separator`);
-      this.warning = `${text} is ambiguous and was read with a decimal ${name}. If the ${name} marks thousands, save numbers without it.`;
+      throw ambiguous(text);
     }
     this.decision = { separator, reason: `the number ${shown} has a decimal ${name}` };
     return number;

@@ -4,7 +4,6 @@ import { fromBase64, text as decoded } from "../bytes.js";
 import { elements, members, object } from "../json.js";
 import { quoted } from "./items.js";
 
-const KEYS_MEET = "had a key that can collide with other keys in this store, in which case the last entry wins";
 const BASE64 = ["encoding", '"base64"'];
 const REDIS_TYPES = ["string", "list", "set", "zset", "hash", "stream"];
 /** The names that Consul's HTTP API uses for the fields of an export, and those that it adds. */
@@ -18,14 +17,14 @@ function cloudflare(entry) {
   const [ttl, end] = [parsed(entry, "expiration_ttl"), parsed(entry, "expiration")];
   const expiry = ttl !== null ? ["ttl", quoted(ttl)] : end !== null && ["expires_at", quoted(new Date(end * 1000).toISOString())];
   const item = [["key", entry.get("key")], ["value", entry.get("value")], parsed(entry, "base64") && BASE64, expiry];
-  return { item, loses: parsed(entry, "metadata") !== null && "had metadata, which is not kept" };
+  return { item, loses: parsed(entry, "metadata") !== null && "has metadata, which kvstore cannot keep" };
 }
 
 function consul(entry) {
   const isElsewhere = ["namespace", "partition"].some((name) => (parsed(entry, name) || "default") !== "default");
   const item = [["key", entry.get("key")], ["value", quoted(parsed(entry, "value") ?? "")], BASE64];
-  const lock = Boolean(parsed(entry, "session")) && "had a session lock, which is not kept";
-  return { item, loses: isElsewhere ? KEYS_MEET : parsed(entry, "flags") === 0 ? lock : "had flags, which are not kept", isConsul: true };
+  const lock = Boolean(parsed(entry, "session")) && "has a session lock, which kvstore cannot keep";
+  return { item, loses: isElsewhere ? "has a namespace or partition, which kvstore cannot keep" : parsed(entry, "flags") === 0 ? lock : "has flags, which kvstore cannot keep", isConsul: true };
 }
 
 function redisDump(entry) {
@@ -35,8 +34,12 @@ function redisDump(entry) {
     throw new Error(`the key ${entry.get("key")} is a Redis ${type} of database ${database}; ${REDIS_ADVICE}`);
   }
   // Redis reports 0 for a key in its last second, and -2 for one that has expired.
-  const expiry = ttl === -2 ? ["expires_at", quoted(new Date(0).toISOString())] : ttl !== -1 && ["ttl", ttl === 0 ? "1" : entry.get("ttl")];
-  return { item: [["key", entry.get("key")], ["value", entry.get("value")], expiry] };
+  const expiry = ttl === -2 ? ["expires_at", '"2000-01-01T00:00:00Z"'] : ttl !== -1 && ["ttl", ttl === 0 ? "1" : entry.get("ttl")];
+  // The only sign of redis-dump's option --base64 is `size`, which counts the characters before they were encoded.
+  const [text, size] = [parsed(entry, "value"), parsed(entry, "size")];
+  const digits = text.replaceAll("\n", "");
+  const isEncoded = size !== null && text.endsWith("\n") && digits.length % 4 === 0 && /^[A-Za-z\d+/]+={0,2}$/u.test(digits) && size <= atob(digits).length;
+  return { item: [["key", entry.get("key")], ["value", isEncoded ? quoted(digits) : entry.get("value")], isEncoded && BASE64, expiry] };
 }
 
 /** Deno writes each value as its type and its JSON. */
@@ -45,6 +48,7 @@ const typed = (json) => ({ type: parsed(members(json), "type"), json: members(js
 const isDefined = (json) => typed(json).type !== "undefined";
 
 function denoDocument({ type, json }) {
+  if (type === "number" && json.startsWith('"')) throw new Error(`the value has the number ${json}, which JSON cannot hold`);
   if (DENO_SCALARS.includes(type)) return json;
   if (type === "Array") return `[${elements(json).map((element) => (isDefined(element) ? denoDocument(typed(element)) : "null")).join()}]`;
   if (type !== "object") throw new Error(`the value has the Deno type ${type}, which is not supported`);
@@ -54,13 +58,15 @@ function denoDocument({ type, json }) {
 function deno(entry) {
   const parts = elements(entry.get("key")).map(typed).map(({ type, json }) => {
     if (!["string", "bigint", "number", "boolean"].includes(type)) throw new Error(`the key has a part of type ${type}, which cannot be converted to a string`);
-    return { type, text: json.startsWith('"') ? JSON.parse(json) : json };
+    return json.startsWith('"') ? JSON.parse(json) : json;
   });
   const value = typed(entry.get("value"));
   const isBytes = ["Uint8Array", "ArrayBuffer"].includes(value.type);
   const json = isBytes ? quoted(btoa(atob(JSON.parse(value.json).replaceAll("-", "+").replaceAll("_", "/")))) : denoDocument(value);
-  const item = [["key", quoted(parts.map(({ text }) => text).join("/"))], ["value", json], isBytes && BASE64];
-  return { item, loses: parts.some(({ type, text }) => type !== "string" || text.includes("/")) && KEYS_MEET };
+  const length = parsed(members(entry.get("value")), "byteLength");
+  if (isBytes && length !== null && length !== atob(JSON.parse(json)).length) throw new Error("the value does not match its byteLength");
+  const item = [["key", quoted(parts.join("/"))], ["value", json], isBytes && BASE64];
+  return { item };
 }
 
 /** Each program's members, and what tells its items from ours. */
@@ -122,6 +128,6 @@ export function entriesOfEtcd(answer) {
 export function fromEtcd(entry) {
   const key = decoded(fromBase64(parsed(entry, "key") ?? ""));
   if (key === null) throw new Error("the key is not UTF-8");
-  const loses = Number(parsed(entry, "lease")) !== 0 && "had a lease, which is not kept because etcdctl does not export its expiry time";
+  const loses = Number(parsed(entry, "lease")) !== 0 && "has a lease, whose expiry time etcdctl does not export";
   return { entry: new Map([["key", quoted(key)], ["value", entry.get("value") ?? '""'], BASE64]), loses };
 }

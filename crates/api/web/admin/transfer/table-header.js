@@ -5,9 +5,10 @@
 
 import { readRow } from "./csv.js";
 
-const DELIMITERS = [",", ";", "\t"];
+const DELIMITERS = [",", ";", "\t", "|"];
 /** Titles may come before the header. */
-const LINES_MAX = 10;
+const LINES_MAX = 100;
+const CANDIDATE_LINES_MAX = 10;
 const CHARS_MAX = 1 << 20;
 
 /** @type {((name: string) => string)[]} */
@@ -35,7 +36,7 @@ function* readings(whole, given) {
       const names = padded?.cells.map((name) => name.trim()) ?? [];
       if (names.filter(Boolean).length < 2) return [];
       const isPadded = !attemptRow(text, start, { delimiter })?.cells.every((cell, column) => cell === names[column]);
-      return [{ names, delimiter, isPadded, row: line + 1, end: padded.end }];
+      return [{ names, delimiter, isPadded, row: line + 1, start, end: padded.end }];
     });
   }
 }
@@ -47,7 +48,7 @@ function kindOf(names, key) {
   return key !== undefined ? "rows" : position(names, "value") >= 0 && "entries";
 }
 
-/** `{names, delimiter, isPadded, row, end, kind, key}`, where `key` is the column of the key; null where no line has the names of a kind. */
+/** `{names, delimiter, isPadded, row, start, end, kind, key}`, where `key` is the column of the key; null where no line has the names of a kind. */
 export function findHeader(text, { key, delimiter }) {
   for (const line of readings(text, delimiter)) {
     const headers = line.map((header) => ({ ...header, kind: kindOf(header.names, key), key: position(header.names, (key ?? "key").trim()) }));
@@ -61,7 +62,9 @@ const named = ({ names }) => names.filter(Boolean);
 
 /** The names of the first line that spans the next one, as a header does and a title does not; else those of the widest line. */
 export function likelyNames(text, { delimiter }) {
-  const lines = [...readings(text, delimiter)];
+  const all = [...readings(text, delimiter)];
+  // Later lines with several cells are more likely to be data than the header.
+  const lines = all.slice(0, all.findIndex((line) => line.length) + CANDIDATE_LINES_MAX);
   const spansNext = (header) => {
     const next = lines.slice(header.row).flat().find((other) => other.delimiter === header.delimiter)?.names;
     return next?.length === header.names.length && next.findLastIndex(Boolean) <= header.names.findLastIndex(Boolean);

@@ -5,11 +5,13 @@ import { base64OfText } from "../bytes.js";
 import { isJson, members, mistake, object } from "../json.js";
 import { readRow } from "./csv.js";
 import { unguarded, withoutFirst, withoutInner } from "./guards.js";
-import { at, keyWarning, quoted, readTime } from "./items.js";
+import { at, keyWarning, quoted, readTime, refuseLoss } from "./items.js";
 import { readMember } from "./member-cells.js";
 import { isNumber, isRespelling, isShortened, NumberReader, readBoolean } from "./numbers.js";
 import { SkippedRows } from "./skipped-rows.js";
+import { syntaxCheck } from "./syntax-check.js";
 import { position } from "./table-header.js";
+import { UTF_16_PART } from "./unknown-format.js";
 
 const OWN_COLUMNS = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"];
 const SUM_LABELS = ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
@@ -125,40 +127,61 @@ class Row {
   }
 }
 
+/** @param {string} firstCell */
+function causeOfShortRow(firstCell) {
+  if (firstCell === "```") return "it ends a code block of Markdown, so remove it";
+  if (/^\(\d+ rows?\)$/u.test(firstCell)) return "it is the footer of psql, so export with psql --csv";
+  return "the file may be truncated, or a cell may need quotes";
+}
+
 function addRow(layout, cells, place, items) {
+  if ((cells[layout.key] ?? cells[0]).includes("\0")) throw new Error(UTF_16_PART);
   const size = `it has ${cells.length} ${cells.length === 1 ? "cell" : "cells"}, but the header has ${layout.names.length} columns`;
   if (cells.slice(layout.names.length).some((cell) => cell.trim())) throw new Error(`${size}; put quotes around cells that contain the delimiter`);
-  if (cells.length < layout.cellsMin) throw new Error(`${size}; the file may be truncated, or a cell may need quotes`);
+  if (cells.length < layout.cellsMin) throw new Error(`${size}; ${causeOfShortRow(cells[0].trim())}`);
   const row = new Row(layout, cells);
   const [key, document] = [row.key(), row.document()];
   const entry = new Map([["key", quoted(key)], ...(document ? [["value", document]] : row.wholeValue())]);
   const [ttl, end] = [row.cell("ttl").trim(), row.cell("expires_at").trim()];
   if (ttl) entry.set("ttl", quoted(ttl));
   if (end) {
-    // PostgreSQL writes "infinity" for a time that never comes.
-    const { time, hasZone } = readTime(end.replace(/^infinity$/iu, "9999-12-31T00:00Z")) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
-    if (!hasZone) items.warn("had a time without a time zone, which is read as UTC", key);
+    const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00 UTC`);
+    if (!hasZone) refuseLoss(key, "has an expiry time without a time zone");
     entry.set("expires_at", quoted(new Date(time).toISOString()));
   }
-  for (const column of layout.others.filter((other) => cells[other]?.trim())) {
-    items.warn(`had a cell in ${layout.names[column] ? `the unknown column ${quoted(layout.names[column])}` : "a column without a name"}, which is not kept`, key);
-  }
+  if (layout.others.some((column) => cells[column]?.trim())) refuseLoss(key, "has a cell in a column that is unknown or has no name");
   const label = row.cell("key").trim().replace(/:$/u, "").toLowerCase();
+  // The keys of an export are exact.
+  const isExport = layout.own.guard >= 0;
+  if (!isExport && SUM_LABELS.includes(label)) refuseLoss(key, "looks like a totals row");
+  if (layout.kind === "rows" && label === layout.names[layout.key].toLowerCase()) refuseLoss(key, "looks like the header of another table");
   for (const warning of [
-    (layout.kind !== "entries" || layout.own.guard < 0) && SUM_LABELS.includes(label) && "came from a row that looks like a totals row",
-    layout.kind === "rows" && label === layout.names[layout.key].toLowerCase() && "came from a row that looks like the header of another table",
-    // The keys of an export are exact.
-    layout.own.guard < 0 && keyWarning(label),
+    !isExport && keyWarning(label),
     cells.length <= layout.names.findLastIndex(Boolean) && "came from a row with fewer cells than the header",
     cells.length > layout.names.length && "came from a row with empty cells beyond the last column",
   ]) items.warn(warning, key);
   items.add(entry, place);
 }
 
+/** Reads a row, unless a database would mean something else by it. That can also be the reason why it is not valid CSV. */
+function checkedRow(text, from, header, check) {
+  let row;
+  try {
+    row = readRow(text, from, header);
+  } catch (error) {
+    const lineEnd = text.indexOf("\n", from);
+    check(text.slice(from, lineEnd < 0 ? undefined : lineEnd + 1));
+    throw error;
+  }
+  check(text.slice(from, row.end));
+  return row;
+}
+
 /** Each row below the header, as `{cells, number}`. */
 function* rowsOf(text, header) {
+  const check = syntaxCheck(text, header);
   for (let [from, number] = [header.end, header.row + 1]; from < text.length; number += 1) {
-    const { cells, end } = at(`Row ${number}`, () => readRow(text, from, header));
+    const { cells, end } = at(`Row ${number}`, () => checkedRow(text, from, header, check));
     yield { cells, number };
     from = end;
   }
@@ -191,5 +214,5 @@ export function readTable(text, header, options, items) {
     at(place, () => skipped.skips(cells, number) || addRow(layout, cells, place, items));
   }
   const hasNoHeader = isNumber(header.names[header.key]) && `Row ${header.row} is used as the header, but it looks like data. If it is, add a header.`;
-  return [hasNoHeader, ...skipped.warnings, layout.numbers.warning].filter(Boolean);
+  return [hasNoHeader, ...skipped.warnings].filter(Boolean);
 }

@@ -9,9 +9,6 @@ const SECTION = /^\s*\[\[?[A-Za-z][\w./ "-]*\]/u;
  */
 export const startsWithSection = (text) => SECTION.test(text);
 
-/**
- * Returns the message for a file of an unknown format.
- * @param {string | undefined} resembled
- */
-export const unknownFormat = (resembled) =>
-  `The file has an unknown format${resembled ? ` and looks like ${resembled}` : ""}. Convert it to JSON or to CSV with a header, or choose its CSV delimiter.`;
+export const UNKNOWN_FORMAT = "The file has an unknown format, because it is not JSON and has no CSV header in its first 100 lines. Convert it, or remove the lines above its header.";
+
+export const UTF_16_PART = "it has NUL bytes or a byte order mark of UTF-16, so text in UTF-16 was probably appended to a file in UTF-8; convert that part to UTF-8";

@@ -30,16 +30,16 @@ const ENVELOPES = [
 const isWrapper = (json) => json.startsWith("{") && ["value", "Value"].some((name) => members(json).has(name));
 
 /**
- * Returns a warning if a map resembles something else.
+ * Returns a message if a map resembles something else.
  * @param {Map<string, string>} map
  * @param {string | undefined} rowsField The field that is an array of objects.
- * @returns {string[]}
+ * @returns {string | undefined}
  */
-export function mapWarnings(map, rowsField) {
-  if (map.size === 1 && rowsField !== undefined) return [`All rows in ${JSON.stringify(rowsField)} become a single entry. To store each row, import only the array.`];
+export function mapProblem(map, rowsField) {
+  if (map.size === 1 && rowsField !== undefined) return `All rows in ${JSON.stringify(rowsField)} would become a single entry. To store each row, import only the array.`;
   const envelope = ENVELOPES.find(([names, fieldsMax]) => map.size <= fieldsMax && names.every((name) => map.has(name)));
-  if (envelope) return [`The file looks like ${envelope[2]}, but each of its top-level fields becomes an entry. Check the file and extract its keys and values.`];
+  if (envelope) return `The file looks like ${envelope[2]}, but each of its top-level fields would become an entry. Check the file and extract its keys and values.`;
   const values = [...map.values()].filter((json) => json !== "null");
-  if (!values.length || !values.every(isWrapper)) return [];
-  return ["Every value is wrapped in an object, as in the output of wrangler kv bulk get, and the import keeps these wrappers. Remove them unless this is intended."];
+  if (!values.length || !values.every(isWrapper)) return undefined;
+  return "Every value is wrapped in an object, as in the output of wrangler kv bulk get, and the import would keep these wrappers.";
 }

@@ -31,10 +31,9 @@ use crate::{
 /// Import entries from JSON, CSV, etcd, Consul, a Redis server or a Redis dump
 ///
 /// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either
-/// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins and the command
-/// warns you. A CSV file needs the columns `key` and `value` unless you use `--key`. Input
-/// compressed with gzip or zstd is detected by name or content. Invalid entries are reported and
-/// cause exit code 2.
+/// `ttl` in seconds or `expires_at`. A CSV file needs the columns `key` and `value` unless you use
+/// `--key`. Input compressed with gzip or zstd is detected by name or content. The import stops
+/// with exit code 2 at an invalid entry, and at one that would lose data, such as a repeated key.
 ///
 /// A line with `append` instead of `value` adds elements to a collection. `kvstore export` writes
 /// such lines for large collections.
@@ -52,10 +51,10 @@ pub(super) struct ImportCommand {
     /// Input format [default: detected from the content]
     ///
     /// The CSV importer skips empty rows. With a warning, it also skips repeated headers and up to
-    /// nine title rows above the header. A row above the header that looks like data is rejected.
+    /// 99 title rows above the header. A row above the header that looks like data is rejected.
     /// The importer always trims spaces around keys. It trims other cells only if the header is
-    /// also padded with spaces. It treats an `expires_at` without a time zone as UTC and warns
-    /// about it. Ambiguous dates such as `01/02/2026` are rejected.
+    /// also padded with spaces. An `expires_at` needs a time zone. Ambiguous dates such as
+    /// `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
 
@@ -97,8 +96,8 @@ pub(super) struct ImportCommand {
     /// Each entry needs `version`, `created_at` and `updated_at`. An entry without a `revision`,
     /// such as a row from another database, gets its version as its revision.
     ///
-    /// If the export comes from a newer version and contains unknown fields, the import ignores
-    /// those fields and reports how many entries had them.
+    /// If the export comes from a newer version and contains unknown fields, the import stops,
+    /// unless `--skip-invalid` lets it drop those fields.
     #[arg(long, help_heading = "Input options")]
     with_metadata: bool,
 
@@ -122,7 +121,10 @@ pub(super) struct ImportCommand {
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
-    /// Skip invalid entries and exit with 0
+    /// Skip invalid entries, accept losses, and exit with 0
+    ///
+    /// An entry that can only be stored with a loss or a guess is then stored with a warning. For
+    /// example, the last row with a repeated key wins, and a time without a zone is read as UTC.
     #[arg(long)]
     skip_invalid: bool,
 
@@ -154,8 +156,12 @@ enum ImportFormatArg {
     Consul,
     /// One JSON object that maps keys to values
     Map,
-    /// CSV with a header row
+    /// CSV with a header row, or tab-separated text from a spreadsheet
     Csv,
+    /// The tab-separated output of PostgreSQL's `COPY`, with a header
+    Postgres,
+    /// The tab-separated output of `mysql --batch` or `INTO OUTFILE`, with a header
+    Mysql,
 }
 
 impl ImportCommand {
@@ -189,6 +195,8 @@ impl ImportCommand {
                 ImportFormatArg::Consul => ImportFormat::Consul,
                 ImportFormatArg::Map => ImportFormat::Map,
                 ImportFormatArg::Csv => ImportFormat::Csv,
+                ImportFormatArg::Postgres => ImportFormat::Postgres,
+                ImportFormatArg::Mysql => ImportFormat::Mysql,
             }),
             encoding: self.encoding,
             rows: (&self.rows).into(),

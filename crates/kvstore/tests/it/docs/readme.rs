@@ -299,7 +299,7 @@ fn recipe_examples_work() {
 
 #[test]
 fn import_and_export_examples_work() {
-    assert_examples_work("docs/guides/import-export.md", true, 5, 1);
+    assert_examples_work("docs/guides/import-export.md", true, 5, 3);
 }
 
 #[test]

@@ -190,7 +190,9 @@ fn list_that_changes_during_an_export_is_read_again() {
     let expire = || drop(call(&source, "PATCH kv/jobs/", &json!({ "ttl": 86_400 })));
     let (lines, output) =
         export_while(&source, |attempt| (attempt == 1).then(expire).unwrap_or_default());
-    import((lines.replace("\"expires_at\":\"2", "\"expires_at\":\"1"), output));
+    let year = lines.split_once("\"expires_at\":\"").and_then(|(_, time)| time.get(..4));
+    let start_of_time = format!("\"expires_at\":\"{}", year.expect("an expiry time"));
+    import((lines.replace(&start_of_time, "\"expires_at\":\"2000"), output));
     expect_exit(&target.client(&["get", "jobs"], b""), 1);
     source.stop();
     target.stop();

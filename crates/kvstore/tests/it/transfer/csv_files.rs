@@ -120,6 +120,25 @@ fn each_case_imports_its_entries_or_reports_the_cause_like_its_dry_run() {
 }
 
 #[test]
+fn skip_invalid_accepts_each_loss_with_a_warning() {
+    let (server, _dir) = server();
+    for case in cases("import").iter().filter(|case| case.get("accepted").is_some()) {
+        let (name, flags, accepted) = (&case["name"], flags(case), &case["accepted"]);
+        let input = case["text"].as_str().expect("text").as_bytes();
+        let warning = accepted["warns"].as_str().expect("a warning");
+
+        for command in [&["import", "-", "--dry-run"][..], &["import", "-"]] {
+            let arguments = [&concat_args(command, &flags)[..], &["--skip-invalid"]].concat();
+            let output = server.client(&arguments, input);
+            expect_exit(&output, 0);
+            assert!(text(&output.stderr).contains(warning), "{name}: {output:?}");
+        }
+        assert_eq!(take_entries(&server), sorted(&accepted["entries"]), "{name}");
+    }
+    server.stop();
+}
+
+#[test]
 fn each_export_matches_its_csv_case_and_round_trips() {
     let (server, _dir) = server();
     for case in cases("export") {
@@ -232,7 +251,7 @@ fn decimal_comma_at_the_end_of_a_large_file_applies_to_its_first_row() {
     std::fs::write(&file, &csv).expect("a file");
     for (source, error) in [
         (file.to_str().expect("UTF-8"), "row 2: column \"n\": 1.250 contains a point"),
-        ("-", "row 31: column \"n\": 12,5 contains a comma, but the number 1.250"),
+        ("-", "row 2: column \"n\": 1.250 is ambiguous"),
     ] {
         let stdin = if source == "-" { csv.as_bytes() } else { b"" };
         let output = server.client(&["import", source, "--key=id", "--numbers=n"], stdin);

@@ -71,12 +71,6 @@ fn ambiguous_input_stores_nothing() {
         ("bad.json", b"{\"a\": 1,\n \"b\": [1,\n x]}", &[], &["line 3: expected value"]),
         ("table.csv", b"key,name,age\nuser:1,Ann,31\n", &[], &["no column `value`", "--key"]),
         ("dump.rdb", b"REDIS0011\xfa\x09redis-ver", &[], &["the RDB file"]),
-        (
-            "pipe.csv",
-            b"key|value\na|1\n",
-            &["--skip-invalid"],
-            &["the delimiter '|'", "--delimiter"],
-        ),
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, input).expect("a file");

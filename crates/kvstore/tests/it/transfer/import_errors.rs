@@ -374,7 +374,7 @@ fn stray_character_is_shown_in_every_format() {
             variants.extend([
                 (format!("```text\n{valid}\n```\n"), "'`'"),
                 (format!("{valid}\n~~~"), "found '~'"),
-                (format!("{valid}\n\u{feff}{valid}"), "found a byte order mark"),
+                (format!("{before}\u{feff}}}{after}"), "found a byte order mark"),
                 (format!("{before},}}{after}"), "found '}'"),
                 (format!("{valid},\n"), "found ','"),
                 (valid.replacen('"', "\"\t", 1), r"found '\t'"),

@@ -184,7 +184,8 @@ fn etcdctl_output_is_imported() {
     etcdctl(&clients, &["put", "leased", "v", "--lease", lease], b"");
     let exported = etcdctl(&clients, &["get", "--prefix", "", "-w", "json"], b"");
 
-    let output = server.client(&["import", "--format", "etcd", "-"], &exported);
+    expect_exit(&server.client(&["import", "--format", "etcd", "-"], &exported), 2);
+    let output = server.client(&["import", "--format", "etcd", "--skip-invalid", "-"], &exported);
     assert_eq!(expect_exit(&output, 0), "4 entries stored\n");
     assert!(text(&output.stderr).contains("1 entry had a lease"), "{}", text(&output.stderr));
     assert_eq!(
@@ -234,7 +235,8 @@ fn consul_export_is_imported() {
     let file = dir.path().join("consul.json");
     let path = file.to_str().expect("UTF-8");
     std::fs::write(&file, CONSUL).expect("a file");
-    let output = server.client(&["import", "--format", "consul", path], b"");
+    expect_exit(&server.client(&["import", "--format", "consul", path], b""), 2);
+    let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
     assert_eq!(expect_exit(&output, 0), "3 entries stored\n");
     assert!(text(&output.stderr).contains("1 entry had flags"), "{}", text(&output.stderr));
     assert_eq!(expect_exit(&server.client(&["get", "redis/config/minconns"], b""), 0), "1");

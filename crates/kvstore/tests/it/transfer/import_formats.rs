@@ -61,8 +61,8 @@ fn rows_that_do_not_match_the_header_are_reported() {
         ("key,value\na,1\nb,1,20\n", "3 cells but the header has 2 columns", 1),
         (
             "key,value,tll\na,1,60\nb,2,\n",
-            "1 entry had cells in unrecognized columns, which were not kept: \"a\"",
-            2,
+            "row 2: the entry \"a\" has a cell in a column that is unknown",
+            0,
         ),
         ("key,value,,\na,1,,\nb,\"2\n\",,", "", 2),
     ] {

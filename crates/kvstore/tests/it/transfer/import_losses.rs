@@ -12,12 +12,12 @@ fn server() -> (ServerProcess, TempDir) {
     (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// Applications often use a TTL of many years for a key that should never expire. Such a key must
-/// not stop the import, and the warning must name it.
+/// Applications often use the year 9999 for a key that should never expire. Such a key must not
+/// stop the import, and the warning must name it.
 #[test]
-fn ttl_above_the_maximum_is_capped_with_a_warning() {
+fn expiry_time_above_the_maximum_is_capped_with_a_warning() {
     let (server, _dir) = server();
-    let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"9999-06-01T00:00:00Z\"}\n";
+    let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"expires_at\":\"infinity\"}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"9999-06-01T00:00:00Z\"}\n";
     let output = server.client(&["import", "--format=ndjson", "-"], lines);
     expect_exit(&output, 0);
     let stderr = text(&output.stderr);
@@ -36,7 +36,7 @@ fn expiry_conventions_of_other_systems_are_recognized() {
     let (server, _dir) = server();
 
     for (column, cell, exit_code, message) in [
-        ("ttl", "1930384800", 0, "if it is a Unix time"),
+        ("ttl", "1930384800", 2, "if it is a Unix time"),
         ("ttl", "-1", 2, NOT_POSITIVE),
         ("ttl", "-2", 2, NOT_POSITIVE),
         ("ttl", "0", 2, NOT_POSITIVE),
@@ -167,5 +167,50 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
         "3 entries stored, 1 skipped\n"
     );
     assert_eq!(expect_exit(&server.client(&["import", "-"], b" [ ] "), 0), "0 entries stored\n");
+    server.stop();
+}
+
+#[test]
+fn resumed_import_still_refuses_a_repeated_key() {
+    let (server, dir) = server();
+    let file = dir.path().join("a.json");
+    let path = file.to_str().expect("UTF-8");
+    let items: Vec<_> =
+        (0..2_500).chain([7]).map(|n| json!({"key": format!("k{n}"), "value": n})).collect();
+    let lines: String = items.iter().map(|item| format!("{item}\n")).collect();
+
+    for input in [lines, json!(items).to_string()] {
+        std::fs::write(&file, input).expect("a file");
+        for options in [&["--dry-run"][..], &[], &["--resume"]] {
+            let output = server.client(&[&["import", path], options].concat(), b"");
+            expect_exit(&output, 2);
+            let message = "2501: the entry \"k7\" has the same key as an earlier row";
+            assert!(text(&output.stderr).contains(message), "{options:?}: {output:?}");
+        }
+
+        let output = server.client(&["import", path, "--resume", "--skip-invalid"], b"");
+        assert_eq!(expect_exit(&output, 0), "2501 entries stored\n");
+    }
+    server.stop();
+}
+
+#[test]
+fn unset_times_are_refused_in_every_form() {
+    let (server, _dir) = server();
+    let entry = json!({
+        "key": "a", "value": 1, "version": 1, "expires_at": "0001-01-01T00:00:00Z",
+        "created_at": "2026-01-01T00:00:00Z", "updated_at": "2026-01-01T00:00:00Z",
+    });
+    let dump = json!({"a": {"type": "string", "value": "v", "expireat": 0}});
+
+    for (input, options, message) in [
+        (entry, &["--with-metadata"][..], "later than 1970-01-01"),
+        (dump, &[], "later than 1970-01-01"),
+    ] {
+        let arguments = [&["import", "-"], options].concat();
+        let output = server.client(&arguments, input.to_string().as_bytes());
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains(message), "{input}: {output:?}");
+    }
     server.stop();
 }

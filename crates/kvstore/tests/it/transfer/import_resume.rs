@@ -51,14 +51,14 @@ fn entries_that_expire_before_resuming_are_not_revived() {
         _ => format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\"}}\n"),
     };
     let lines: String = (0..1_500).map(line).collect();
-    let (child, mut pipe) = start_import(&server, &["--state", state_file]);
+    let (child, mut pipe) = start_import(&server, &["--state", state_file, "--skip-invalid"]);
     pipe.write_all(lines.as_bytes()).expect("the import reads the input");
     eventually("the first batch is stored", || has_key(&server, "k00999"));
     kill(child);
 
     eventually("the marker expired", || !has_key(&server, "marker"));
-    let output =
-        server.client(&["import", "-", "--resume", "--state", state_file], lines.as_bytes());
+    let arguments = ["import", "-", "--resume", "--state", state_file, "--skip-invalid"];
+    let output = server.client(&arguments, lines.as_bytes());
     let stdout = expect_exit(&output, 0);
     assert!(stdout.ends_with(", 1 had expired\n"), "{stdout}");
     assert!(!has_key(&server, "gone"), "an expired entry was revived");

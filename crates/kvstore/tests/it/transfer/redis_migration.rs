@@ -321,8 +321,9 @@ fn restricted_user_imports_the_keys_that_it_may_read() {
     let (server, _dir) = start(&[]);
     let (_, stderr) = import(&server, &["--from-redis", &url], b"", 2);
     assert!(stderr.contains("the key \"secret\" cannot be read: NOPERM"), "{stderr}");
+    assert!(stderr.contains("function libraries were not checked"), "{stderr}");
     let (stdout, _) = import(&server, &["--from-redis", &url, "--skip-invalid"], b"", 0);
-    assert_eq!(stdout, "2 entries stored, 1 skipped\n");
+    assert_eq!(stdout, "2 entries stored, 2 skipped\n");
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("GET app:a; PERSIST app:a; SELECT 3; SMEMBERS app:b"), "1; :1; +OK; [3]");
 
@@ -376,7 +377,8 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
     // objects. The first has `--format map`, and the second has a type that Redis does not have.
     import(&server, &["-", "--format", "map"], map, 0);
     let mixed = br#"{"title":{"type":"string","value":"x"},"size":{"type":"int","value":3}}"#;
-    import(&server, &["-"], mixed, 0);
+    import(&server, &["-"], mixed, 2);
+    import(&server, &["-", "--skip-invalid"], mixed, 0);
     assert_eq!(wire.query("HGET visits type; HGET title type"), "string; string");
 }
 

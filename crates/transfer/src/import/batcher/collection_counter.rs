@@ -51,6 +51,11 @@ impl CollectionCounter {
         }
     }
 
+    /// Continues the collection at which another counter has stopped.
+    pub(super) fn continue_after(&mut self, earlier: Self) {
+        self.current_key = earlier.current_key;
+    }
+
     pub(super) fn end_collection(&mut self) {
         self.current_key = None;
     }

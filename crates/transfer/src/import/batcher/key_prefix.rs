@@ -23,12 +23,12 @@ impl KeyPrefix {
         buffer: &'a mut Vec<u8>,
     ) -> ParsedLine<'a> {
         match line {
-            ParsedLine::Item { mut key, json, data_loss } if !self.0.is_empty() => {
+            ParsedLine::Item { mut key, json, data_loss, note } if !self.0.is_empty() => {
                 match self.rename(json, &mut key) {
                     Ok(renamed) => *buffer = renamed,
                     Err(reason) => return ParsedLine::Invalid(reason),
                 }
-                ParsedLine::Item { key, json: buffer, data_loss }
+                ParsedLine::Item { key, json: buffer, data_loss, note }
             }
             // An expired entry is not stored, so a key that becomes too long is no error.
             ParsedLine::Expired { mut key } => match self.prepend_or_shorten(&mut key, &mut None) {

@@ -5,21 +5,31 @@ use std::collections::BTreeMap;
 
 use kvstore_types::Key;
 
-use crate::{import::record::display::display_key, limits::IMPORT_LOSSES_SHOWN_MAX};
+use crate::{
+    import::record::{data_loss::DataLoss, display::display_key},
+    limits::IMPORT_LOSSES_SHOWN_MAX,
+};
 
 /// The warning for an expiry time that was reduced to the maximum.
 pub(crate) const TTL_CLAMPED: &str =
     "had an expiry time after 9999-01-01, and will expire on that day";
-/// The warning for a `ttl` that is probably meant as a Unix time, as in DynamoDB.
-pub(crate) const LONG_TTL: &str = "had a ttl of more than ten years, which was read as a duration \
-    in seconds (if it is a Unix time, convert it to a date in expires_at)";
-/// The warning for an entry that was exported by a newer server.
-pub(crate) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
-/// The warning for a row that overwrites an earlier row with the same key.
-pub(super) const KEY_REPLACED: &str = "replaced an earlier row with the same key";
-/// The warning for a row that repeats a key without overwriting the earlier row. This happens if
-/// the later row has expired, or if the import restores metadata.
-pub(super) const KEY_REPEATED: &str = "repeated the key of an earlier row";
+
+/// An entry that was exported by a newer server.
+pub(crate) const UNKNOWN_FIELDS: DataLoss = DataLoss {
+    refusal: "has fields that are unknown to this version; to store it without them",
+    warning: "had fields unknown to this version, which were dropped",
+};
+/// A row that overwrites an earlier row with the same key.
+pub(super) const KEY_REPLACED: DataLoss = DataLoss {
+    refusal: "has the same key as an earlier row; to keep only the last row for each key",
+    warning: "replaced an earlier row with the same key",
+};
+/// A row that repeats a key without overwriting the earlier row. This happens if the later row has
+/// expired, or if the import restores metadata.
+pub(super) const KEY_REPEATED: DataLoss = DataLoss {
+    refusal: "has the same key as an earlier row; to continue anyway",
+    warning: "repeated the key of an earlier row",
+};
 
 /// The number of affected entries and the first few keys, for each kind of loss.
 #[derive(Debug, Default)]

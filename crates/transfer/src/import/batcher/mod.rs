@@ -19,6 +19,7 @@ pub(super) mod losses;
 mod pending_batch;
 mod repeated_keys;
 
+use anyhow::Context;
 use kvstore_types::Key;
 
 use self::{
@@ -34,8 +35,10 @@ use super::{
     batch::{ImportBatch, OnInvalid, ReaderMessage},
     reader_queue::ReaderQueue,
     record::{
-        PLACEHOLDER_BYTES, ParsedLine, SourceRecord, append::AppendRequest,
-        display::describe_library,
+        PLACEHOLDER_BYTES, ParsedLine, SourceRecord,
+        append::AppendRequest,
+        data_loss::DataLoss,
+        display::{describe_library, display_key},
     },
     state::{ImportTotals, InputRange},
 };
@@ -46,8 +49,7 @@ pub(super) struct BatcherSettings {
     /// Whether the later item wins if a key occurs twice in a batch. Otherwise, the later item is
     /// invalid.
     pub(super) last_duplicate_wins: bool,
-    /// Whether to warn about repeated keys, which can indicate that the wrong key column was
-    /// chosen.
+    /// Whether to look for repeated keys.
     pub(super) reports_repeated_keys: bool,
     /// Whether string values that contain valid JSON are stored as JSON documents.
     pub(super) detects_documents: bool,
@@ -104,6 +106,7 @@ impl Batcher {
         let mut renamed_json = Vec::new();
         let parsed = self.settings.prefix.apply(record.parsed, &mut renamed_json);
         let parsed = self.reject_duplicate(parsed);
+        let parsed = self.check_loss(parsed)?;
 
         if let ParsedLine::Item { key, .. } | ParsedLine::Expired { key } = &parsed {
             if self.pending.is_full(key, record.raw.len()) {
@@ -114,7 +117,7 @@ impl Batcher {
         self.check_collection_has_no_gap(&parsed)?;
 
         match parsed {
-            ParsedLine::Item { key, json, data_loss } => self.push_item(key, json, data_loss),
+            ParsedLine::Item { key, json, note, .. } => self.push_item(key, json, note),
             ParsedLine::Expired { key } => self.push_expired(key),
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
             ParsedLine::Library(code) if self.settings.prefix.0.is_empty() => {
@@ -157,6 +160,39 @@ impl Batcher {
         parsed
     }
 
+    /// Stops the import at a line that would lose data, unless `--skip-invalid` accepts that.
+    fn check_loss<'a>(&mut self, parsed: ParsedLine<'a>) -> anyhow::Result<ParsedLine<'a>> {
+        let (key, overwrites, item_loss) = match &parsed {
+            ParsedLine::Item { key, data_loss, .. } => {
+                (key, self.settings.last_duplicate_wins, *data_loss)
+            }
+            ParsedLine::Expired { key } => (key, false, None),
+            ParsedLine::Append(request)
+                if request.options.replace
+                    && self.collections.is_first_line(request, self.batch_start) =>
+            {
+                (&request.key, !request.has_expired, None)
+            }
+            _ => return Ok(parsed),
+        };
+
+        for loss in [self.check_repetition(key, overwrites), item_loss].into_iter().flatten() {
+            if self.skips_invalid() {
+                self.losses.add(loss.warning, key);
+                continue;
+            }
+
+            let key = display_key(key.as_bytes());
+            let reason = format!("the entry {key} {}, use --skip-invalid", loss.refusal);
+            if self.stops_on_invalid() {
+                self.flush()?;
+                anyhow::bail!("{}: {reason}", self.location());
+            }
+            return Ok(ParsedLine::Unsupported(reason));
+        }
+        Ok(parsed)
+    }
+
     /// Stops the import if an invalid line may belong to a collection.
     fn check_collection_has_no_gap(&mut self, parsed: &ParsedLine<'_>) -> anyhow::Result<()> {
         let reason = match self.gaps.check(parsed) {
@@ -174,12 +210,10 @@ impl Batcher {
         )
     }
 
-    fn push_item(&mut self, key: Key, json: &[u8], data_loss: Option<&'static str>) {
-        if let Some(kind) = data_loss {
-            self.losses.add(kind, &key);
+    fn push_item(&mut self, key: Key, json: &[u8], note: Option<&'static str>) {
+        if let Some(note) = note {
+            self.losses.add(note, &key);
         }
-        let warning = if self.settings.last_duplicate_wins { KEY_REPLACED } else { KEY_REPEATED };
-        self.check_repetition(&key, warning);
 
         let document =
             if self.settings.detects_documents { convert_to_document(json) } else { None };
@@ -189,7 +223,6 @@ impl Batcher {
 
     fn push_expired(&mut self, key: Key) {
         self.totals.expired += 1;
-        self.check_repetition(&key, KEY_REPEATED);
         self.pending.add_key_without_item(key);
     }
 
@@ -197,16 +230,17 @@ impl Batcher {
     /// are sent one at a time, so the lines of a collection are applied in order.
     fn push_append(&mut self, request: Box<AppendRequest>, raw: &[u8]) -> anyhow::Result<()> {
         let is_first_line = self.collections.is_first_line(&request, self.batch_start);
-        if is_first_line && request.options.replace {
-            let warning = if request.has_expired { KEY_REPEATED } else { KEY_REPLACED };
-            self.check_repetition(&request.key, warning);
-        }
         self.flush()?;
 
         if is_first_line {
             self.collections.count_first_line(&request, &mut self.totals);
         } else {
             self.collections.count_later_line(&request, &mut self.totals);
+        }
+        if request.is_deletion()
+            && let Some(earlier_keys) = &mut self.earlier_keys
+        {
+            earlier_keys.allow_repetition(&request.key);
         }
         if !request.has_expired {
             self.pending.set_append(request, self.next_line());
@@ -234,12 +268,12 @@ impl Batcher {
         self.note(format!("{} was left out because of --prefix or --match", describe_library(code)))
     }
 
-    /// Records a key, and adds `warning` if the key has occurred before.
-    fn check_repetition(&mut self, key: &Key, warning: &'static str) {
-        let Some(earlier_keys) = &mut self.earlier_keys else { return };
-        if earlier_keys.is_repeated(key) {
-            self.losses.add(warning, key);
+    /// Records a key, and returns the loss if the key has occurred before.
+    fn check_repetition(&mut self, key: &Key, overwrites: bool) -> Option<&'static DataLoss> {
+        if !self.earlier_keys.as_mut()?.is_repeated(key) {
+            return None;
         }
+        Some(if overwrites { &KEY_REPLACED } else { &KEY_REPEATED })
     }
 
     /// Marks the current collection as complete, so that an invalid item after it can be skipped.
@@ -281,16 +315,32 @@ impl Batcher {
 
     /// Flushes the last batch and reports the result of reading the source.
     pub(super) fn end(mut self, result: anyhow::Result<()>) {
-        let result = result.and_then(|()| self.flush()).map(|()| self.totals);
-        let repeated_keys_warning = self.earlier_keys.as_ref().and_then(RepeatedKeys::warning);
+        let result = result
+            .and_then(|()| self.report_distant_repetitions())
+            .and_then(|()| self.flush())
+            .map(|()| self.totals);
 
         // Ignore send errors, because the receiver is gone if the import was stopped.
-        for warning in self.losses.warnings().chain(repeated_keys_warning) {
+        for warning in self.losses.warnings() {
             if self.note(warning).is_err() {
                 break;
             }
         }
         let _ = self.send(ReaderMessage::End(result));
+    }
+
+    /// Reports the repeated keys that can only be found at the end of a large input.
+    fn report_distant_repetitions(&mut self) -> anyhow::Result<()> {
+        let Some(earlier_keys) = self.earlier_keys.take() else { return Ok(()) };
+        let count = earlier_keys.count_unnoticed().context(
+            "cannot search the input for repeated keys; set TMPDIR to a folder with free space",
+        )?;
+        if count == 0 {
+            return Ok(());
+        }
+
+        let reason = format!("{} {}", kvstore_text::entries(count), KEY_REPEATED.warning);
+        self.report_missing(count, reason)
     }
 
     fn send(&self, message: ReaderMessage) -> anyhow::Result<()> {
@@ -305,6 +355,12 @@ impl Batcher {
         self.batch_start = offset;
         self.offset = offset;
         self.totals = totals;
+    }
+
+    /// Adopts the keys of a batcher that has read the input up to the offset of [`Self::resume`].
+    pub(super) fn remember_keys_of(&mut self, earlier: Self) {
+        self.earlier_keys = earlier.earlier_keys;
+        self.collections.continue_after(earlier.collections);
     }
 
     /// Makes messages refer to items instead of lines.
@@ -336,8 +392,8 @@ impl Batcher {
         self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
     }
 
-    /// Records an additional warning for the next entry.
-    pub(super) fn report_data_loss(&mut self, kind: &'static str, key: &Key) {
+    /// Records an additional note about the next entry.
+    pub(super) fn note_entry(&mut self, kind: &'static str, key: &Key) {
         let mut key = key.clone();
         let mut redis_name = None;
         if self.settings.prefix.prepend(&mut key, &mut redis_name).is_ok() {

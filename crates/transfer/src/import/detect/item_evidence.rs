@@ -24,19 +24,17 @@ const ITEM_FIELDS: [&str; 20] = [
     "versionstamp",
     "namespace",
 ];
-/// The fields that identify an entry from Consul's HTTP API.
-const CONSUL_API_FIELDS: [&str; 3] = ["Key", "Value", "Flags"];
 
 #[derive(Debug, Default)]
 pub(super) struct ItemEvidence {
     fields: u64,
     /// The number of fields that are not among [`ITEM_FIELDS`].
     foreign_fields: u64,
-    /// The number of fields that are among [`CONSUL_API_FIELDS`].
-    consul_api_fields: usize,
     starts_with_key_or_value: bool,
     has_key: bool,
     has_value: bool,
+    has_key_in_any_case: bool,
+    has_value_in_any_case: bool,
     has_append: bool,
     has_library: bool,
 }
@@ -49,10 +47,9 @@ impl ItemEvidence {
         self.fields += 1;
         self.has_key |= name == "key";
         self.has_value |= name == "value";
+        self.has_key_in_any_case |= name.eq_ignore_ascii_case("key");
+        self.has_value_in_any_case |= name.eq_ignore_ascii_case("value");
 
-        if CONSUL_API_FIELDS.contains(&name) {
-            self.consul_api_fields += 1;
-        }
         if !ITEM_FIELDS.contains(&name) {
             self.foreign_fields += 1;
         }
@@ -68,13 +65,12 @@ impl ItemEvidence {
         self.has_library = true;
     }
 
-    /// Returns whether the object has `key` and either `value` or `append`, is a library, or comes
-    /// from Consul's HTTP API. It may still be an invalid item.
+    /// Returns whether the object has `key` and either `value` or `append`, or is a library. It may
+    /// still be an invalid item, because only Consul's HTTP API may capitalize these names.
     pub(super) const fn is_complete(&self) -> bool {
-        let is_kvstore_item = self.has_key && (self.has_value || self.has_append);
-        let is_consul_entry = self.consul_api_fields == CONSUL_API_FIELDS.len();
+        let is_item = self.has_key_in_any_case && (self.has_value_in_any_case || self.has_append);
         let is_library = self.has_library && self.fields == 1;
-        is_kvstore_item || is_library || is_consul_entry
+        is_item || is_library
     }
 
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a

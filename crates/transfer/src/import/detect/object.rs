@@ -65,7 +65,7 @@ pub(super) fn detect_from_object(
         return Ok(DetectedFormat::Lines);
     }
 
-    let is_only_object = json.peek()?.is_none();
+    let is_only_object = json.peek_document()?.is_none();
     if !is_only_object && outline.item.is_possible() && outline.item.has_only_item_fields() {
         return Ok(items_format);
     }

@@ -5,7 +5,7 @@ use std::{
     io::{BufRead, Read},
 };
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 
 use crate::{
     import::{
@@ -13,10 +13,14 @@ use crate::{
         input::binary::{BINARY, is_binary, is_rdb},
         json_reader::JsonReadError,
         rows::options::RowOptions,
-        table::{CsvHeader, explain_missing_header},
+        table::{CsvHeader, TableSyntax, explain_missing_header},
     },
-    limits::IMPORT_HEADER_BYTES_MAX,
+    limits::{IMPORT_HEADER_BYTES_MAX, IMPORT_HEADER_LINES_MAX},
 };
+
+const NO_DATABASE_HEADER: &str = "the first line must be a header with the column that --key \
+    names, or else with the columns `key` and `value`; check --key, and export with the option \
+    HEADER or add a line with the tab-separated column names";
 
 pub(super) fn detect_from_text(
     reader: &mut dyn BufRead,
@@ -35,7 +39,18 @@ pub(super) fn detect_from_text(
 
     let key = args.key.as_deref();
     let delimiter = args.dialect.delimiter;
-    if let Some(header) = CsvHeader::find(&beginning, key, delimiter) {
+    let syntax = match format {
+        Some(ImportFormat::Postgres) => TableSyntax::Postgres,
+        Some(ImportFormat::Mysql) => TableSyntax::Mysql,
+        Some(ImportFormat::Csv) => TableSyntax::Csv,
+        _ => TableSyntax::AssumedCsv,
+    };
+    if matches!(syntax, TableSyntax::Postgres | TableSyntax::Mysql) {
+        let header = CsvHeader::of_database(&beginning, key, delimiter.unwrap_or(b'\t'), syntax);
+        return header.map(DetectedFormat::Csv).context(NO_DATABASE_HEADER);
+    }
+
+    if let Some(header) = CsvHeader::find(&beginning, key, delimiter, syntax) {
         return Ok(DetectedFormat::Csv(header));
     }
     ensure!(!is_binary(&beginning), "the input is {BINARY}");
@@ -81,20 +96,14 @@ fn explain_unknown_format(
 ) -> anyhow::Result<Infallible> {
     let key = args.key.as_deref();
     let delimiter = args.dialect.delimiter;
-    ensure!(
-        delimiter.is_some() || CsvHeader::find(beginning, key, Some(b'|')).is_none(),
-        "the input has an unknown format and looks like CSV with the delimiter '|'; specify that \
-         delimiter with --delimiter"
-    );
-
     explain_missing_header(beginning, key, delimiter)?;
     ensure!(
         !expects_csv,
-        "the input has no header with at least two columns; specify a different separator with \
-         --delimiter"
+        "the input has no header with at least two columns in its first {IMPORT_HEADER_LINES_MAX} \
+         lines; remove the lines above the header, or specify its separator with --delimiter"
     );
     bail!(
-        "the input has an unknown format; convert it to JSON or to CSV with a header, specify its \
-         CSV delimiter with --delimiter, or specify its format with --format"
+        "the input has an unknown format, because it is not JSON and has no CSV header in its \
+         first {IMPORT_HEADER_LINES_MAX} lines; convert it, or remove the lines above its header"
     )
 }

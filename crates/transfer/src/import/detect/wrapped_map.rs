@@ -1,5 +1,5 @@
 //! Recognizes the output of other tools that is a valid map of keys to values, but whose fields are
-//! probably not the entries that the user wants. It may still be such a map, so it causes no error.
+//! probably not the entries that the user wants. The import stores such a map only on request.
 //!
 //! An *envelope* is an object around all the data, such as `{"data": {"a": 1}}`. A *wrapper* is an
 //! object around one value, as in `{"a": {"value": 1}}`. For each field of the map, the caller
@@ -106,17 +106,17 @@ impl MapShape {
             && let Some(name) = rows_field
         {
             format!(
-                "all rows in {name:?} become a single entry; specify their key field, for example \
-                 --key id"
+                "all rows in {name:?} would become a single entry; specify their key field, \
+                 for example --key id"
             )
         } else if let Some(name) = self.envelope_description() {
             format!(
-                "the input looks like {name}, but each of its top-level fields becomes an entry; \
-                 check the input and extract its keys and values"
+                "the input looks like {name}, but each of its top-level fields would become an \
+                 entry; check the input and extract its keys and values"
             )
         } else if all_values_are_wrapped {
             "every value is wrapped in an object, as in the output of `wrangler kv bulk get`, and \
-             the import keeps these wrappers; remove them, for example with \
+             the import would keep these wrappers; remove them, for example with \
              `jq 'map_values(.value)'`"
                 .to_owned()
         } else {

@@ -3,6 +3,14 @@
 pub(crate) const BINARY: &str = "binary data, UTF-32, or UTF-16 without a byte order mark; convert \
     it to JSON or CSV in UTF-8, or for UTF-16, add --encoding utf-16le or --encoding utf-16be";
 
+pub(crate) const UTF_16_PART: &str = "it has NUL bytes or a byte order mark of UTF-16, so text in \
+    UTF-16 was probably appended to a file in UTF-8; convert that part to UTF-8";
+
+/// Returns whether an invalid line or cell has the signs of UTF-16.
+pub(crate) fn resembles_utf_16(text: &[u8]) -> bool {
+    text.contains(&0) || text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff")
+}
+
 /// Describes a common type of file that cannot be imported, given its first bytes after
 /// decompression.
 pub(super) fn unsupported_type(beginning: &[u8]) -> Option<String> {

@@ -28,7 +28,7 @@ pub(super) const NOT_UTF_8: &str = "the text is not UTF-8. If the whole file has
     and no byte order mark, start over and name that encoding, as in --encoding windows-1252. \
     Otherwise, correct the text and save it as UTF-8, which spreadsheets call \"CSV UTF-8\"";
 
-const UTF_8_BOM: &[u8] = "\u{feff}".as_bytes();
+pub(super) const UTF_8_BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// The number of bytes buffered in memory while looking ahead in a pipe. Any more is spooled to a
 /// temporary file.

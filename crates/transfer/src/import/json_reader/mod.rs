@@ -9,7 +9,7 @@ use std::io::{self, BufRead};
 use serde_json::value::RawValue;
 
 use self::{array::ArrayScanner, text_position::TextPosition};
-use super::input::NOT_UTF_8;
+use super::input::{NOT_UTF_8, UTF_8_BOM};
 use crate::json::name_character;
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
@@ -56,6 +56,26 @@ impl<'r> JsonReader<'r> {
                 next => return Ok(next),
             }
         }
+    }
+
+    /// Like [`Self::peek`], but also skips the byte order mark that each of several joined files
+    /// can start with.
+    pub(super) fn peek_document(&mut self) -> Result<Option<u8>, JsonReadError> {
+        self.peek()?;
+
+        // The buffer may end inside the mark.
+        let buffer = self.reader.fill_buf().map_err(JsonReadError::Read)?;
+        let may_be_mark = buffer.iter().zip(UTF_8_BOM).all(|(byte, expected)| byte == expected);
+        if buffer.is_empty() || !may_be_mark {
+            return self.peek();
+        }
+
+        let mut mark = [0; UTF_8_BOM.len()];
+        self.reader.read_exact(&mut mark).map_err(JsonReadError::Read)?;
+        if mark != UTF_8_BOM {
+            return Err(self.syntax_error("expected a value"));
+        }
+        self.peek()
     }
 
     /// Consumes the opening bracket of an object or array.

@@ -5,18 +5,28 @@ use std::fmt::Display;
 use serde::de::IgnoredAny;
 
 use crate::{
-    import::input::NOT_UTF_8,
+    import::input::{
+        NOT_UTF_8,
+        binary::{UTF_16_PART, resembles_utf_16},
+    },
     json::{self, RawFields},
 };
 
 /// Returns the most specific reason why a line is in none of the supported formats.
 pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> String {
-    if str::from_utf8(text).is_err() {
+    if resembles_utf_16(text) {
+        UTF_16_PART.into()
+    } else if str::from_utf8(text).is_err() {
         NOT_UTF_8.into()
     } else if resembles_consul(text) {
         "it resembles an entry from Consul, but has an unknown or invalid field; use \
          --format consul to ignore unknown fields"
             .into()
+    } else if let Some(name) = capitalized_field(text) {
+        format!(
+            "it has the field {name:?}, but the fields of an entry must be in lowercase; rename \
+             them, or store each row as a document with --key"
+        )
     } else if is_row(text) {
         format!(
             "{item_error}; to store each row as a document, specify the key field, for example \
@@ -32,6 +42,16 @@ pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> Str
 fn resembles_consul(text: &[u8]) -> bool {
     let Some(fields) = parse_object(text) else { return false };
     fields.get("Key").is_some() && fields.get("Flags").is_some()
+}
+
+/// Returns the name of a field that would be `key` or `value` in lowercase.
+fn capitalized_field(text: &[u8]) -> Option<String> {
+    let fields = parse_object(text)?;
+    let mut missing = ["key", "value"].into_iter().filter(|name| fields.get(name).is_none());
+    missing.find_map(|wanted| {
+        let (name, _) = fields.0.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+        Some(name.clone())
+    })
 }
 
 /// Returns whether the line is an object that has neither a `key` nor a `value` field.

@@ -1,31 +1,35 @@
 //! Reads items from NDJSON or from a JSON array.
 
 mod errors;
+pub(super) mod large_line_limit;
 mod paged_hash;
 pub(super) mod parser;
 mod splitter;
 
+use std::io::BufRead;
+
 use anyhow::Context;
 use kvstore_client::Lines;
-use kvstore_types::Key;
 
 use self::{
     errors::syntax_error_cause,
+    large_line_limit::LargeLineLimit,
     parser::parse_line,
     splitter::{RecordSplitter, SplitResult},
 };
 use super::{
     batcher::Batcher,
-    input::ImportInput,
     other_stores::ConsulItem,
-    record::{ParsedLine, SourceRecord},
+    record::{ParsedLine, SourceRecord, data_loss::DataLoss},
 };
-use crate::limits::IMPORT_LINE_BYTES_MAX;
 
-/// The warning for an ordinary item in an input that starts with a Consul entry. The item may be a
-/// Consul entry that lacks `flags`, in which case its value is still encoded as base64.
-const NOT_CONSUL_WARNING: &str =
-    "did not have the Consul format of the first entry, so the value was not decoded";
+/// An ordinary item in an input that starts with a Consul entry. The item may be a Consul entry
+/// that lacks `flags`, in which case its value is still encoded as base64.
+const NOT_CONSUL: DataLoss = DataLoss {
+    refusal: "does not have the Consul format of the first entry; to decode its value as base64, \
+              use --format consul, and to store the value unchanged",
+    warning: "did not have the Consul format of the first entry, so the value was not decoded",
+};
 const TRUNCATED_ARRAY: &str = "the input ends inside the array and may be truncated";
 
 /// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
@@ -35,12 +39,13 @@ const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 ///
 /// `parse_mode` is called for each line, because it contains the current time.
 pub(super) fn read(
-    input: &mut ImportInput,
+    reader: &mut dyn BufRead,
     parse_mode: impl Fn() -> Lines,
+    large_lines: &LargeLineLimit,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let mut splitter = RecordSplitter::new(input.reader());
+    let mut splitter = RecordSplitter::new(reader, large_lines);
     let mut consul_check = ConsulCheck::default();
 
     loop {
@@ -50,11 +55,16 @@ pub(super) fn read(
         let split = splitter.next(batcher).with_context(|| {
             format!("{} {}: cannot read the input", batcher.unit(), batcher.next_line())
         });
-        let parsed = match split {
+        let mut parsed = match split {
             Ok(SplitResult::End) => return Ok(()),
+            Ok(SplitResult::Record | SplitResult::LastLine)
+                if let Some(reason) = large_lines.check_value(splitter.text()) =>
+            {
+                ParsedLine::Invalid(reason)
+            }
             Ok(SplitResult::Record) => parse_line(splitter.text(), parse_mode(), &mut json),
             Ok(SplitResult::LastLine) => parse_last_line(splitter.text(), parse_mode(), &mut json),
-            Ok(SplitResult::TooLong) => ParsedLine::Invalid(too_long()),
+            Ok(SplitResult::TooLong(reason)) => ParsedLine::Invalid(reason),
             Ok(SplitResult::Truncated) => ParsedLine::Invalid(TRUNCATED_ARRAY.into()),
             Err(error) => {
                 // The entries before the error are valid, so store them.
@@ -63,8 +73,8 @@ pub(super) fn read(
             }
         };
 
-        if let ParsedLine::Item { key, .. } = &parsed {
-            consul_check.check_item(splitter.text(), key, batcher);
+        if matches!(parsed, ParsedLine::Item { .. }) {
+            parsed = parsed.or_loss(consul_check.check_item(splitter.text()));
         }
         batcher.push(SourceRecord { raw: splitter.raw(), parsed })?;
     }
@@ -85,15 +95,7 @@ fn parse_last_line<'a>(line: &[u8], parse_mode: Lines, json: &'a mut Vec<u8>) ->
     }
 }
 
-fn too_long() -> String {
-    format!(
-        "the entry exceeds the import limit of {IMPORT_LINE_BYTES_MAX} bytes; store it with \
-         `kvstore put KEY --file FILE`, and make sure that the server's --max-value-bytes and \
-         --max-body-bytes allow it"
-    )
-}
-
-/// Warns about ordinary items in an input whose first item is a Consul entry.
+/// Finds ordinary items in an input whose first item is a Consul entry.
 #[derive(Default)]
 struct ConsulCheck {
     /// `None` until the first valid item has been read.
@@ -101,11 +103,9 @@ struct ConsulCheck {
 }
 
 impl ConsulCheck {
-    fn check_item(&mut self, text: &[u8], key: &Key, batcher: &mut Batcher) {
+    fn check_item(&mut self, text: &[u8]) -> Option<&'static DataLoss> {
         let expects_consul = *self.starts_with_consul.get_or_insert_with(|| is_consul(text));
-        if expects_consul && !is_consul(text) {
-            batcher.report_data_loss(NOT_CONSUL_WARNING, key);
-        }
+        (expects_consul && !is_consul(text)).then_some(&NOT_CONSUL)
     }
 }
 

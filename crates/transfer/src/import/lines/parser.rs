@@ -23,7 +23,8 @@ use serde_json::value::RawValue;
 use super::{errors::explain_unknown_line, paged_hash::parse_paged_hash};
 use crate::{
     import::{
-        batcher::losses::{LONG_TTL, TTL_CLAMPED, UNKNOWN_FIELDS},
+        batcher::losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
+        input::UTF_8_BOM,
         other_stores::{TranslateError, TranslatedItem, translate},
         record::{
             ParsedLine,
@@ -42,7 +43,8 @@ pub(crate) fn parse_line<'a>(
     json: &'a mut Vec<u8>,
 ) -> ParsedLine<'a> {
     json.clear();
-    let text = line.trim_ascii();
+    // Each of several joined files can start with a byte order mark.
+    let text = line.strip_prefix(UTF_8_BOM).unwrap_or(line).trim_ascii();
     if text.is_empty() {
         return ParsedLine::Blank;
     }
@@ -69,18 +71,9 @@ pub(crate) fn parse_line<'a>(
     }
 
     // Unknown fields come from a newer version of kvstore.
-    let data_loss = expiry_warning(&item).or(item.has_later_members.then_some(UNKNOWN_FIELDS));
-    ParsedLine::Item { key: item.key, json, data_loss }
-}
-
-const fn expiry_warning(item: &ImportLine<'_>) -> Option<&'static str> {
-    if item.expires_earlier {
-        Some(TTL_CLAMPED)
-    } else if item.has_long_ttl() {
-        Some(LONG_TTL)
-    } else {
-        None
-    }
+    let data_loss = item.has_later_members.then_some(&UNKNOWN_FIELDS);
+    let note = item.expires_earlier.then_some(TTL_CLAMPED);
+    ParsedLine::Item { key: item.key, json, data_loss, note }
 }
 
 /// Parses a line that appends to a collection.
@@ -136,8 +129,8 @@ fn parse_foreign_line<'a>(
         Ok(item) if item.has_expired => ParsedLine::Expired { key: item.key },
         Ok(item) => {
             item.write_to(json);
-            let ttl_warning = expiry_warning(&item);
-            ParsedLine::Item { key: item.key, json, data_loss }.or_warning(ttl_warning)
+            let note = item.expires_earlier.then_some(TTL_CLAMPED);
+            ParsedLine::Item { key: item.key, json, data_loss, note }
         }
         Err(error) => ParsedLine::Invalid(error.to_string()),
     }

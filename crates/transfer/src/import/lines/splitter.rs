@@ -8,12 +8,12 @@
 
 use std::io::{self, BufRead};
 
+use super::large_line_limit::LargeLineLimit;
 use crate::{
     import::{
         batcher::Batcher,
         json_reader::array::{self, ArrayScanner, ScanResult},
     },
-    large_line,
     limits::IMPORT_LINE_BYTES_MAX,
 };
 
@@ -26,6 +26,7 @@ const BUFFER_LARGE_BYTES: usize = 1 << 20;
 /// Reads an input one record at a time.
 pub(super) struct RecordSplitter<'r> {
     reader: &'r mut dyn BufRead,
+    large_lines: &'r LargeLineLimit,
     mode: SplitMode,
     /// The bytes of the current record, including its line break or, in an array, the preceding
     /// separator.
@@ -46,17 +47,17 @@ pub(super) enum SplitResult {
     Record,
     /// A final line without a line break.
     LastLine,
-    /// A record that exceeds the length limit. The splitter has read past this record, unless the
-    /// import stops at invalid lines.
-    TooLong,
+    /// A record that exceeds the length limit, with the message for it. The splitter has read past
+    /// this record, unless the import stops at invalid lines.
+    TooLong(String),
     /// The input ended inside an array.
     Truncated,
     End,
 }
 
 impl<'r> RecordSplitter<'r> {
-    pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
-        Self { reader, mode: SplitMode::Undetected, raw: Vec::new(), content_start: 0 }
+    pub(super) const fn new(reader: &'r mut dyn BufRead, large_lines: &'r LargeLineLimit) -> Self {
+        Self { reader, large_lines, mode: SplitMode::Undetected, raw: Vec::new(), content_start: 0 }
     }
 
     /// Returns all bytes of the most recently read record.
@@ -99,7 +100,7 @@ impl<'r> RecordSplitter<'r> {
 
             // A line that an export has marked as large has a higher limit than other records.
             let record_bytes = self.raw.len() + scanned.bytes();
-            if record_bytes > large_line::bytes_max(self.text()) {
+            if record_bytes > self.large_lines.bytes_max(self.text()) {
                 return self.skip_record(scanned, batcher);
             }
 
@@ -174,7 +175,8 @@ impl<'r> RecordSplitter<'r> {
     fn buffer_bytes(&mut self, bytes: usize) -> io::Result<()> {
         let must_grow = self.raw.capacity() - self.raw.len() < bytes;
         if must_grow && self.raw.len() > BUFFER_LARGE_BYTES {
-            self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX.saturating_sub(self.raw.len()));
+            let bytes_max = self.large_lines.bytes_max(self.text());
+            self.raw.reserve_exact(bytes_max.saturating_sub(self.raw.len()));
         }
 
         self.raw.extend_from_slice(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
@@ -189,9 +191,10 @@ impl<'r> RecordSplitter<'r> {
         mut scanned: ScanResult,
         batcher: &mut Batcher,
     ) -> io::Result<SplitResult> {
+        let too_long = SplitResult::TooLong(self.large_lines.explain(self.text()));
         let raw = std::mem::take(&mut self.raw);
         if batcher.stops_on_invalid() {
-            return Ok(SplitResult::TooLong);
+            return Ok(too_long);
         }
         batcher.advance(&raw);
         drop(raw);
@@ -203,7 +206,7 @@ impl<'r> RecordSplitter<'r> {
 
             let chunk = self.reader.fill_buf()?;
             if scanned.is_complete() || chunk.is_empty() {
-                return Ok(SplitResult::TooLong);
+                return Ok(too_long);
             }
             scanned = self.mode.scan(chunk);
         }

@@ -4,6 +4,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value, value::RawValue};
 
 use super::translated::{TranslateError, TranslatedItem};
+use crate::import::record::data_loss::DataLoss;
+
+const METADATA: DataLoss = DataLoss {
+    refusal: "has metadata, which kvstore cannot keep; to store only its value",
+    warning: "had metadata, which was dropped",
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,7 +44,7 @@ impl CloudflareItem<'_> {
         }
 
         let has_metadata = self.metadata.is_some_and(|metadata| metadata.get() != "null");
-        let data_loss = has_metadata.then_some("had metadata, which was dropped");
+        let data_loss = has_metadata.then_some(&METADATA);
         Ok(TranslatedItem { item: Value::Object(item).to_string(), data_loss })
     }
 }

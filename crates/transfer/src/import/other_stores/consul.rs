@@ -5,7 +5,21 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use super::translated::{KEY_COLLISION, TranslatedItem};
+use super::translated::TranslatedItem;
+use crate::import::record::data_loss::DataLoss;
+
+const SCOPE: DataLoss = DataLoss {
+    refusal: "has a namespace or partition, which kvstore cannot keep; to store only its value",
+    warning: "had a namespace or partition, which was dropped",
+};
+const FLAGS: DataLoss = DataLoss {
+    refusal: "has flags, which kvstore cannot keep; to store only its value",
+    warning: "had flags, which were dropped",
+};
+const SESSION_LOCK: DataLoss = DataLoss {
+    refusal: "has a session lock, which kvstore cannot keep; to store only its value",
+    warning: "had a session lock, which was dropped",
+};
 
 /// The fields of a Consul entry that an import ignores.
 const CONSUL_INDEX_FIELDS: [&str; 3] = ["LockIndex", "CreateIndex", "ModifyIndex"];
@@ -41,7 +55,7 @@ impl ConsulItem {
     }
 
     /// Describes any data of this entry that an import cannot preserve.
-    pub(crate) fn data_loss(&self) -> Option<&'static str> {
+    pub(crate) fn data_loss(&self) -> Option<&'static DataLoss> {
         let is_non_default_scope = [&self.namespace, &self.partition]
             .into_iter()
             .flatten()
@@ -50,11 +64,11 @@ impl ConsulItem {
         let is_locked = self.session.as_ref().is_some_and(|session| !session.is_empty());
 
         if is_non_default_scope {
-            Some(KEY_COLLISION)
+            Some(&SCOPE)
         } else if has_flags {
-            Some("had flags, which were dropped")
+            Some(&FLAGS)
         } else if is_locked {
-            Some("had a session lock, which was dropped")
+            Some(&SESSION_LOCK)
         } else {
             None
         }

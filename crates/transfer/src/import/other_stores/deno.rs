@@ -10,7 +10,7 @@ use kvstore_types::limits::JSON_DEPTH_MAX;
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 
-use super::translated::{KEY_COLLISION, TranslateError, TranslatedItem, invalid_value};
+use super::translated::{TranslateError, TranslatedItem, invalid_value};
 
 /// The depth of a value that is not inside an array or object.
 const TOP_LEVEL: usize = 0;
@@ -40,17 +40,15 @@ struct DenoValue<'a> {
     /// `None` for the type `undefined`.
     #[serde(borrow)]
     value: Option<&'a RawValue>,
+    /// The size of a binary value.
+    #[serde(rename = "byteLength")]
+    byte_length: Option<usize>,
 }
 
 impl DenoItem<'_> {
     pub(super) fn translate(&self) -> Result<TranslatedItem, TranslateError> {
         let parts = self.key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
         let key = Value::String(parts.join("/"));
-        // For example, ["a/b"] and ["a", "b"] become the same key, and so do [1] and ["1"].
-        let mut may_collide = false;
-        for (part, text) in self.key.iter().zip(&parts) {
-            may_collide |= part.r#type != "string" || text.contains('/');
-        }
 
         let item = match self.value.r#type.as_str() {
             "Uint8Array" | "ArrayBuffer" => {
@@ -60,7 +58,7 @@ impl DenoItem<'_> {
             "undefined" => return Err(unsupported_type("undefined")),
             _ => format!("{{\"key\":{key},\"value\":{}}}", self.value.document(TOP_LEVEL)?),
         };
-        Ok(TranslatedItem { item, data_loss: may_collide.then_some(KEY_COLLISION) })
+        Ok(TranslatedItem { item, data_loss: None })
     }
 }
 
@@ -74,7 +72,8 @@ impl DenoValue<'_> {
         match self.r#type.as_str() {
             "string" | "bigint" => serde_json::from_str(self.raw())
                 .map_err(|error| TranslateError::Invalid(format!("invalid key: {error}"))),
-            "number" | "boolean" => Ok(self.raw().to_owned()),
+            // `NaN` and the infinities are written as strings.
+            "number" | "boolean" => Ok(self.raw().trim_matches('"').to_owned()),
             other => Err(TranslateError::Unsupported(format!(
                 "the key has a part of type {other}, which cannot be converted to a string"
             ))),
@@ -84,12 +83,15 @@ impl DenoValue<'_> {
     /// Decodes a binary value, which may use any of three base64 variants.
     fn bytes(&self) -> Result<Vec<u8>, TranslateError> {
         let text: String = serde_json::from_str(self.raw()).map_err(invalid_value)?;
-        for engine in [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD] {
-            if let Ok(bytes) = engine.decode(&text) {
-                return Ok(bytes);
-            }
+        let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD]
+            .iter()
+            .find_map(|engine| engine.decode(&text).ok())
+            .ok_or_else(|| TranslateError::Invalid("the value is not valid base64".into()))?;
+
+        if self.byte_length.is_some_and(|length| length != bytes.len()) {
+            return Err(TranslateError::Invalid("the value does not match its byteLength".into()));
         }
-        Err(TranslateError::Invalid("the value is not valid base64".into()))
+        Ok(bytes)
     }
 
     /// Converts the value to a JSON document. Fails if any nested value has no JSON equivalent.
@@ -103,6 +105,10 @@ impl DenoValue<'_> {
         }
 
         match self.r#type.as_str() {
+            "number" if self.raw().starts_with('"') => Err(TranslateError::Unsupported(format!(
+                "the value has the number {}, which JSON cannot hold",
+                self.raw()
+            ))),
             "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
             }

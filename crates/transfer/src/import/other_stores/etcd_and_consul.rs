@@ -10,7 +10,7 @@ use crate::{
     import::{
         batcher::Batcher,
         json_reader::JsonReader,
-        record::{ParsedLine, SourceRecord},
+        record::{ParsedLine, SourceRecord, data_loss::DataLoss},
     },
     limits::IMPORT_BATCH_ITEMS_MAX,
 };
@@ -18,8 +18,10 @@ use crate::{
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
 const NOT_CONSUL: &str =
     "the input is not the JSON output of `consul kv export` or of Consul's `?recurse`";
-const LEASE_DROPPED_WARNING: &str =
-    "had a lease, which was dropped because etcdctl does not export its expiry time";
+const LEASE: DataLoss = DataLoss {
+    refusal: "has a lease, whose expiry time etcdctl does not export; to store it permanently",
+    warning: "had a lease, which was dropped because etcdctl does not export its expiry time",
+};
 
 #[derive(Deserialize)]
 #[serde(expecting = "an entry with a key and a value")]
@@ -92,7 +94,7 @@ fn read_etcd_entries(
         tally.entries += 1;
         tally.has_values |= value.is_some();
 
-        let data_loss = (lease != 0).then_some(LEASE_DROPPED_WARNING);
+        let data_loss = (lease != 0).then_some(&LEASE);
         push_entry(decode_base64("key", &key), value.as_deref(), data_loss, batcher)?;
 
         // Check for missing values now, because the first batch is full and is about to be sent.
@@ -149,7 +151,7 @@ fn parse<'a, E: Deserialize<'a>>(
 fn push_entry(
     key: Result<Vec<u8>, String>,
     value: Option<&str>,
-    data_loss: Option<&'static str>,
+    data_loss: Option<&'static DataLoss>,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let value = decode_base64("value", value.unwrap_or_default());
@@ -159,7 +161,7 @@ fn push_entry(
         (Ok(key), Ok(value)) => encode_item(&key, &value, None, &mut json),
         (Err(reason), _) | (_, Err(reason)) => ParsedLine::Invalid(reason),
     };
-    batcher.push(SourceRecord::from_entry(parsed.or_warning(data_loss)))
+    batcher.push(SourceRecord::from_entry(parsed.or_loss(data_loss)))
 }
 
 fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {

@@ -19,7 +19,7 @@ pub(super) fn encode_item<'a>(
             let item =
                 BatchItem { key, value: Bytes::copy_from_slice(value), ttl, condition: None };
             item.write_to(json);
-            ParsedLine::Item { key: item.key, json, data_loss: None }
+            ParsedLine::item(item.key, json)
         }
         Err(error) => ParsedLine::Invalid(format!("invalid key {}: {error}", display_key(key))),
     }

@@ -14,6 +14,7 @@ use kvstore_types::json_error;
 use self::{cloudflare::CloudflareItem, deno::DenoItem, redis_dump::RedisDumpItem};
 pub(super) use self::{
     consul::ConsulItem,
+    redis_dump::decode_dumped_base64,
     translated::{TranslateError, TranslatedItem},
 };
 use crate::json::RawFields;

@@ -1,15 +1,12 @@
 //! The result of translating another program's item to a kvstore item.
 
-/// The warning for distinct keys of the other store that may map to the same kvstore key.
-pub(super) const KEY_COLLISION: &str = "had a key that may collide with another key after \
-    conversion, in which case the last entry wins";
+use crate::import::record::data_loss::DataLoss;
 
 /// The result of translating an item.
 pub(crate) struct TranslatedItem {
     /// The equivalent kvstore item, as JSON.
     pub(crate) item: String,
-    /// Describes any data that the translation dropped.
-    pub(crate) data_loss: Option<&'static str>,
+    pub(crate) data_loss: Option<&'static DataLoss>,
 }
 
 /// The reason why an item could not be translated.

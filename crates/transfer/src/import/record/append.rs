@@ -1,6 +1,6 @@
 //! Converts a line with an `append` field into a request that adds elements to a collection.
 
-use kvstore_client::AppendOptions;
+use kvstore_client::{AppendOptions, ImportLine};
 use kvstore_types::{
     CollectionKind, Expiry, Key, Timestamp, Ttl, escape, json_error, limits::ELEMENTS_MAX,
     redis_names::is_original_name,
@@ -25,6 +25,12 @@ pub(crate) struct AppendRequest {
 }
 
 impl AppendRequest {
+    /// Returns whether the request replaces the key with nothing, as an export does before it reads
+    /// a changed collection again.
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.options.replace && matches!(self.arrays.as_slice(), [array] if array.get() == "[]")
+    }
+
     /// Returns a request that deletes the key, by replacing it with a list that has no elements.
     pub(crate) fn deletion(&self) -> serde_json::Result<Self> {
         let elements = RawValue::from_string("[]".into())?;
@@ -90,7 +96,10 @@ pub(crate) fn new_request(
     now: Timestamp,
 ) -> Result<AppendRequest, String> {
     let key = Key::new(key).map_err(|error| error.to_string())?;
-    let deadline = expires_at.map(parse_time).transpose()?;
+    let deadline = expires_at
+        .map(ImportLine::parse_expiry_time)
+        .transpose()
+        .map_err(|error| error.to_string())?;
 
     let mut options = AppendOptions::default();
     if let Some(deadline) = deadline {
@@ -99,11 +108,4 @@ pub(crate) fn new_request(
 
     let has_expired = deadline.is_some_and(|deadline| deadline <= now);
     Ok(AppendRequest { key, kind, arrays, options, has_expired, field_ttls: FieldTtls::Absent })
-}
-
-fn parse_time(time: &str) -> Result<Timestamp, &'static str> {
-    let time: jiff::Timestamp = time
-        .parse()
-        .map_err(|_| "expires_at must be a timestamp such as 2026-11-22T21:00:00.000000Z")?;
-    Ok(Timestamp::from_micros(time.as_microsecond()))
 }

@@ -56,12 +56,13 @@ fn parse_deadline(json: &RawValue) -> Option<i64> {
     }
 
     let millis = digits.parse().ok()?;
-    (millis <= FIELD_DEADLINE_MILLIS_MAX).then_some(millis)
+    // Zero is what some programs write for a field that does not expire.
+    (1..=FIELD_DEADLINE_MILLIS_MAX).contains(&millis).then_some(millis)
 }
 
 fn invalid_deadline(index: usize) -> String {
     format!(
         "element {index} has an invalid expiry time, which must be a string of Unix milliseconds \
-         up to \"{FIELD_DEADLINE_MILLIS_MAX}\""
+         from \"1\" up to \"{FIELD_DEADLINE_MILLIS_MAX}\""
     )
 }

@@ -1,12 +1,14 @@
 //! One line, array item or CSV row of an import's source, in the form that the batcher accepts.
 
 pub(super) mod append;
+pub(super) mod data_loss;
 pub(super) mod display;
 pub(super) mod field_ttls;
+pub(super) mod value_size;
 
 use kvstore_types::Key;
 
-use self::append::AppendRequest;
+use self::{append::AppendRequest, data_loss::DataLoss};
 
 /// Stands in for the input bytes of a record that has none. It advances the offset, because a batch
 /// is only sent if the offset has moved.
@@ -35,8 +37,9 @@ pub(super) enum ParsedLine<'a> {
     Item {
         key: Key,
         json: &'a [u8],
-        /// Describes any data of the item that the import cannot preserve.
-        data_loss: Option<&'static str>,
+        data_loss: Option<&'static DataLoss>,
+        /// Tells the user something about an item that loses nothing.
+        note: Option<&'static str>,
     },
     Expired {
         key: Key,
@@ -54,11 +57,23 @@ pub(super) enum ParsedLine<'a> {
     Unsupported(String),
 }
 
-impl ParsedLine<'_> {
-    /// Adds a warning to an item, unless the item already has one.
-    pub(super) fn or_warning(mut self, warning: Option<&'static str>) -> Self {
+impl<'a> ParsedLine<'a> {
+    pub(super) const fn item(key: Key, json: &'a [u8]) -> Self {
+        Self::Item { key, json, data_loss: None, note: None }
+    }
+
+    /// Adds a loss to an item, unless the item already has one.
+    pub(super) fn or_loss(mut self, loss: Option<&'static DataLoss>) -> Self {
         if let Self::Item { data_loss, .. } = &mut self {
-            *data_loss = data_loss.or(warning);
+            *data_loss = data_loss.or(loss);
+        }
+        self
+    }
+
+    /// Adds a note to an item, unless the item already has one.
+    pub(super) fn or_note(mut self, text: Option<&'static str>) -> Self {
+        if let Self::Item { note, .. } = &mut self {
+            *note = note.or(text);
         }
         self
     }

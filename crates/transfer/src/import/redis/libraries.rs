@@ -54,7 +54,10 @@ fn report_failure(
             let reason = format!("the function libraries cannot be read; {advice}");
             writer.batcher().report_missing(count, reason)
         }
-        None if lacks_functions => Ok(()),
-        None => writer.batcher().note(format!("function libraries were not checked; {advice}")),
+        None if lacks_functions || writer.selection.is_set() => Ok(()),
+        None => {
+            let reason = format!("function libraries were not checked; {advice}");
+            writer.batcher().report_missing(1, reason)
+        }
     }
 }

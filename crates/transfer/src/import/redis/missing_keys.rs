@@ -27,6 +27,14 @@ pub(super) fn report_missing_keys(
         batcher.report_missing(1, reason.to_owned())?;
     }
 
+    if let Some(name) = info.fork_with_member_expiries() {
+        let reason = format!(
+            "{name} can give the members of a collection expiry times that only its RDB file \
+             shows; import that file, or use --skip-invalid if no member expires"
+        );
+        batcher.report_missing(1, reason)?;
+    }
+
     if info.has_field("master_link_status:down") {
         let reason = "this replica is not connected to its master, so it may lack keys";
         batcher.report_missing(1, reason.to_owned())?;

@@ -16,6 +16,7 @@ mod json_dumps;
 mod key_copy;
 mod keys;
 mod libraries;
+mod member_expiries;
 mod missing_keys;
 mod open_collection;
 mod page;
@@ -32,30 +33,24 @@ mod writer;
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, bail};
-use kvstore_types::CollectionKind;
 
-use self::{
-    json_dumps::JsonDumpLayout,
-    visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
-    writer::RedisWriter,
-};
+use self::{json_dumps::JsonDumpLayout, member_expiries::MemberExpiries, writer::RedisWriter};
 pub(super) use self::{selection::KeySelection, server::RedisSource};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RedisDumpFormat {
     /// The snapshot format of Redis and Valkey.
-    Rdb,
+    Rdb(MemberExpiries),
     Json(JsonDumpLayout),
 }
 
 /// Returns the format of a dump file, or `None` for any other input. It does not consume the input.
 pub(super) fn detect_dump(input: &mut ImportInput) -> anyhow::Result<Option<RedisDumpFormat>> {
-    let format = input.look_ahead(detect_from_beginning)?;
-    if format == Some(RedisDumpFormat::Rdb) {
+    let mut format = input.look_ahead(detect_from_beginning)?;
+    if let Some(RedisDumpFormat::Rdb(member_expiries)) = &mut format {
         // The checksum is at the end, and nothing from a corrupt file may be stored.
-        input.look_ahead(|reader| rdb::read_rdb(reader, &mut IgnoredKeys))?;
+        input.look_ahead(|reader| rdb::read_rdb(reader, member_expiries))?;
     }
     Ok(format)
 }
@@ -85,51 +80,25 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     let version = beginning.strip_prefix(b"REDIS").or(beginning.strip_prefix(b"VALKEY"));
     let is_rdb = beginning.len() == rdb::HEADER_BYTES
         && version.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit));
-    Ok(is_rdb.then_some(RedisDumpFormat::Rdb))
+    Ok(is_rdb.then(|| RedisDumpFormat::Rdb(MemberExpiries::default())))
 }
 
 /// Passes the selected keys of a dump file to the batcher.
 pub(super) fn read_dump(
     reader: &mut dyn BufRead,
-    format: RedisDumpFormat,
+    format: &mut RedisDumpFormat,
     selection: &KeySelection,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut writer = RedisWriter::new(batcher, selection);
     let result = match format {
-        RedisDumpFormat::Rdb => rdb::read_rdb(reader, &mut writer),
+        RedisDumpFormat::Rdb(member_expiries) => {
+            writer.member_expiries = std::mem::take(member_expiries);
+            rdb::read_rdb(reader, &mut writer)
+        }
         RedisDumpFormat::Json(layout) => {
-            json_dumps::read(&mut JsonReader::new(reader), layout, &mut writer)
+            json_dumps::read(&mut JsonReader::new(reader), *layout, &mut writer)
         }
     };
     writer.finish(result)
-}
-
-/// A visitor for a pass that only validates a file.
-struct IgnoredKeys;
-
-impl RedisVisitor for IgnoredKeys {
-    fn string(&mut self, _: &RedisKey, _: &[u8]) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn begin(&mut self, _: &RedisKey, _: CollectionKind) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn element(&mut self, _: RedisElement) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn group_record(&mut self, _: kvstore_types::GroupRecord) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn end(&mut self, _: CollectionTrailer) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn unsupported(&mut self, _: &RedisKey, _: &str) -> anyhow::Result<()> {
-        Ok(())
-    }
 }

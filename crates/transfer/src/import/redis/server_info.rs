@@ -19,6 +19,14 @@ impl ServerInfo {
         self.0.contains(KVSTORE_FIELD)
     }
 
+    /// Names the server if it has its own commands for members that expire.
+    pub(super) fn fork_with_member_expiries(&self) -> Option<&'static str> {
+        if self.has_field("# KeyDB") {
+            return Some("KeyDB");
+        }
+        self.0.lines().any(|line| line.starts_with("dragonfly_version:")).then_some("Dragonfly")
+    }
+
     pub(super) fn has_field(&self, field: &str) -> bool {
         self.0.lines().any(|line| line.trim() == field)
     }
@@ -54,4 +62,20 @@ pub(super) fn check_server_is_usable(ping_error: &str, info: &ServerInfo) -> any
         "the server is a Redis Sentinel; {SENTINEL_HINT}"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forks_with_member_expiries_are_recognized() {
+        for (text, name) in [
+            ("# Keyspace\r\n\r\n# KeyDB\r\nmvcc_depth:0\r\n", Some("KeyDB")),
+            ("redis_version:7.4.0\r\ndragonfly_version:df-v1.30.0\r\n", Some("Dragonfly")),
+            ("redis_version:7.4.0\r\n", None),
+        ] {
+            assert_eq!(ServerInfo(text.to_owned()).fork_with_member_expiries(), name);
+        }
+    }
 }

@@ -56,6 +56,12 @@ pub(super) trait RedisVisitor {
     /// example "has the type ReJSON-RL, which kvstore does not support".
     fn unsupported(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()>;
 
+    /// Reports the expiry time of a member of the latest collection, in Unix milliseconds. It can
+    /// follow the end of that collection, so only [a first pass](super::member_expiries) uses it.
+    fn member_expiry(&mut self, _member: Vec<u8>, _deadline: i64) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     /// Adds the source code of a function library.
     fn library(&mut self, _code: &[u8]) -> anyhow::Result<()> {
         Ok(())

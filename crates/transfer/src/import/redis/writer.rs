@@ -12,6 +12,7 @@ use kvstore_types::{CollectionKind, GroupRecord, Timestamp, Ttl};
 use super::{
     elements::inline_value,
     item_json::{ItemValue, TargetKey, write_item},
+    member_expiries::{MemberDeadlines, MemberExpiries},
     open_collection::OpenCollection,
     selection::{KeySelection, stored_key},
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
@@ -33,6 +34,9 @@ const FIELD_TTLS_CLAMPED: &str =
 pub(super) struct RedisWriter<'a> {
     batcher: &'a mut Batcher,
     pub(super) selection: &'a KeySelection,
+    pub(super) member_expiries: MemberExpiries,
+    /// The part of `member_expiries` that belongs to the current collection.
+    deadlines: MemberDeadlines,
     clock: SystemClock,
     /// `None` outside a collection, and while the elements of a skipped collection arrive.
     collection: Option<OpenCollection>,
@@ -41,8 +45,15 @@ pub(super) struct RedisWriter<'a> {
 
 impl<'a> RedisWriter<'a> {
     pub(super) fn new(batcher: &'a mut Batcher, selection: &'a KeySelection) -> Self {
-        let clock = SystemClock::default();
-        Self { batcher, selection, clock, collection: None, json: Vec::new() }
+        Self {
+            batcher,
+            selection,
+            member_expiries: MemberExpiries::default(),
+            deadlines: MemberDeadlines::default(),
+            clock: SystemClock::default(),
+            collection: None,
+            json: Vec::new(),
+        }
     }
 
     pub(super) const fn batcher(&mut self) -> &mut Batcher {
@@ -129,9 +140,26 @@ impl<'a> RedisWriter<'a> {
         Ok(Some(TargetKey { key, redis_name, expiry }))
     }
 
+    /// Gives a field its deadline from `deadlines`. Returns `None` for any other member that has
+    /// one, because `begin` has checked that such members have expired.
+    fn apply_deadline(&self, element: RedisElement) -> Option<RedisElement> {
+        match element {
+            RedisElement::Field(name, value) => Some(match self.deadlines.get(&name) {
+                Some(deadline) => RedisElement::ExpiringField(name, value, *deadline),
+                None => RedisElement::Field(name, value),
+            }),
+            RedisElement::Member(name) | RedisElement::Scored(name, _)
+                if self.deadlines.contains_key(&name) =>
+            {
+                None
+            }
+            other => Some(other),
+        }
+    }
+
     fn push_item(&mut self, target: TargetKey, value: ItemValue<'_>) -> anyhow::Result<()> {
         write_item(&target, value, &mut self.json)?;
-        let item = ParsedLine::Item { key: target.key, json: &self.json, data_loss: None };
+        let item = ParsedLine::item(target.key, &self.json);
         self.batcher.push(SourceRecord::from_entry(item))
     }
 }
@@ -143,11 +171,21 @@ impl RedisVisitor for RedisWriter<'_> {
     }
 
     fn begin(&mut self, key: &RedisKey, kind: CollectionKind) -> anyhow::Result<()> {
-        self.collection = self.target(key)?.map(|target| OpenCollection::new(target, kind));
+        self.deadlines = self.member_expiries.take(key);
+        let Some(target) = self.target(key)? else { return Ok(()) };
+
+        let has_member_ttls = self.deadlines.values().any(|at| *at > self.now_millis());
+        if has_member_ttls && kind != CollectionKind::Hash {
+            let reason = "has members with expiry times, which kvstore supports only in hashes";
+            return self.unsupported(key, reason);
+        }
+
+        self.collection = Some(OpenCollection::new(target, kind));
         Ok(())
     }
 
     fn element(&mut self, element: RedisElement) -> anyhow::Result<()> {
+        let Some(element) = self.apply_deadline(element) else { return Ok(()) };
         if let RedisElement::ExpiringField(_, _, deadline) = element
             && deadline <= self.now_millis()
         {
@@ -165,7 +203,7 @@ impl RedisVisitor for RedisWriter<'_> {
     fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()> {
         let Some(mut collection) = self.collection.take() else { return Ok(()) };
         if collection.has_clamped_deadline {
-            self.batcher.report_data_loss(FIELD_TTLS_CLAMPED, &collection.target.key);
+            self.batcher.note_entry(FIELD_TTLS_CLAMPED, &collection.target.key);
         }
 
         if !collection.fits_in_one_entry() {
@@ -181,6 +219,7 @@ impl RedisVisitor for RedisWriter<'_> {
             // or its key was deleted while it was being read.
             return self.push(match kind {
                 CollectionKind::Hash => ParsedLine::Expired { key: target.key },
+                _ if !self.deadlines.is_empty() => ParsedLine::Expired { key: target.key },
                 _ => ParsedLine::Blank,
             });
         }

@@ -3,7 +3,7 @@
 use super::records::{CsvReader, CsvRecord, WhitespaceMode};
 use crate::limits::IMPORT_HEADER_LINES_MAX;
 
-const DELIMITERS: [u8; 3] = *b",;\t";
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// One way to read a line as a header.
 pub(super) struct HeaderCandidate {

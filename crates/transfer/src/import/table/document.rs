@@ -36,6 +36,11 @@ pub(super) fn document(
 
     let mut fields = Vec::new();
     for column in &layout.fields {
+        if row.is_null(Some(column.at)) {
+            fields.push((column.name.as_str(), "null".to_owned()));
+            continue;
+        }
+
         let hint = hint_by_field.get(column.name.as_str()).copied();
         let field = field_json(layout, column, row.cell(Some(column.at)), hint)
             .map_err(|reason| layout.header.cell_error(column.at, &reason))?;

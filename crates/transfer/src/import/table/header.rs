@@ -10,6 +10,7 @@ use anyhow::ensure;
 
 use super::{
     column_names::{HeaderCandidate, candidates, cells, line_starts, non_empty, position},
+    database_rows::{split_unescaped, unescape},
     records::{CsvReader, WhitespaceMode},
 };
 
@@ -19,11 +20,25 @@ pub(crate) struct CsvHeader {
     pub(super) rows_before: u64,
     pub(super) delimiter: u8,
     pub(super) whitespace: WhitespaceMode,
+    pub(super) syntax: TableSyntax,
     /// The column names, with surrounding whitespace removed.
     pub(super) names: Vec<String>,
     pub(super) kind: CsvKind,
     /// The index of the key column.
     pub(super) key: usize,
+}
+
+/// How the cells of a table contain special characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TableSyntax {
+    /// In quotes.
+    Csv,
+    /// In quotes, as long as no row [suggests otherwise](super::syntax_check).
+    AssumedCsv,
+    /// As [backslash escapes](super::database_rows).
+    Postgres,
+    /// Like `Postgres`, but the word `NULL` can also stand for a null.
+    Mysql,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +54,12 @@ pub(super) enum CsvKind {
 impl CsvHeader {
     /// Searches the first lines for a header. If rows are imported as documents, `key` is the name
     /// of the key column.
-    pub(crate) fn find(beginning: &[u8], key: Option<&str>, delimiter: Option<u8>) -> Option<Self> {
+    pub(crate) fn find(
+        beginning: &[u8],
+        key: Option<&str>,
+        delimiter: Option<u8>,
+        syntax: TableSyntax,
+    ) -> Option<Self> {
         for (bytes_before, rows_before) in line_starts(beginning).zip(0..) {
             let Some(line) = beginning.get(bytes_before..) else { continue };
 
@@ -55,6 +75,7 @@ impl CsvHeader {
                         rows_before,
                         delimiter,
                         whitespace,
+                        syntax,
                         names,
                         kind,
                         key,
@@ -63,6 +84,38 @@ impl CsvHeader {
             }
         }
         None
+    }
+
+    /// Reads the header of a database's export, which must be its first line.
+    pub(crate) fn of_database(
+        beginning: &[u8],
+        key: Option<&str>,
+        delimiter: u8,
+        syntax: TableSyntax,
+    ) -> Option<Self> {
+        let line = beginning.split(|byte| *byte == b'\n').next()?;
+        let mut names = Vec::new();
+        for cell in split_unescaped(line, delimiter) {
+            names.push(unescape(cell, delimiter).ok()?.trim().to_owned());
+        }
+
+        let (kind, key) = detect_kind(&names, key)?;
+        let whitespace = WhitespaceMode::Text;
+        Some(Self {
+            bytes_before: 0,
+            rows_before: 0,
+            delimiter,
+            whitespace,
+            syntax,
+            names,
+            kind,
+            key,
+        })
+    }
+
+    /// Returns whether every row is data and every cell is exact, unlike in a spreadsheet.
+    pub(super) const fn is_from_database(&self) -> bool {
+        matches!(self.syntax, TableSyntax::Postgres | TableSyntax::Mysql)
     }
 
     /// Reads past the header. Returns the text above the header, and a reader for the rows below
@@ -75,6 +128,10 @@ impl CsvHeader {
         reader.take(self.bytes_before as u64).read_to_end(&mut preamble)?;
 
         let mut records = CsvReader::new(reader, self.delimiter, self.whitespace);
+        // A database separates cells with tabs or bars, because they are rare in its data.
+        if self.syntax == TableSyntax::AssumedCsv && matches!(self.delimiter, b'\t' | b'|') {
+            records.keep_raw_rows();
+        }
         let _header_row = records.next()?;
         Ok((preamble, records))
     }

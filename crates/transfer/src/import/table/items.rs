@@ -6,38 +6,53 @@ use jiff::{
     fmt::temporal::Pieces,
     tz::TimeZone,
 };
+use kvstore_client::ImportLine;
 
 use super::{
     document::document,
     header::CsvKind,
     layout::ColumnLayout,
     row::CsvRow,
-    row_checks::{check_cell_count, row_warnings},
+    row_checks::{check_cell_count, row_loss, row_warnings},
     value_cell::value_fields,
 };
-use crate::{json, table::number::is_rounded_integer};
+use crate::{
+    import::{input::binary::UTF_16_PART, record::data_loss::DataLoss},
+    json,
+    table::number::is_rounded_integer,
+};
 
-const NO_TIME_ZONE_WARNING: &str =
-    "had an expiry time without a time zone, which was interpreted as UTC";
+pub(super) const NO_TIME_ZONE: DataLoss = DataLoss {
+    refusal: "has an expiry time without a time zone; add one, such as Z or +01:00, or to read \
+              the time as UTC",
+    warning: "had an expiry time without a time zone, which was interpreted as UTC",
+};
 
 /// An item as JSON, and the warnings about its row.
 pub(super) struct RowItem {
     pub(super) json: String,
+    pub(super) data_loss: Option<&'static DataLoss>,
     pub(super) warnings: Vec<&'static str>,
 }
 
 impl ColumnLayout<'_> {
-    /// Converts a non-empty row to an item.
-    pub(super) fn item(&self, cells: &[String]) -> Result<RowItem, String> {
+    /// Converts a non-empty row to an item. `nulls` lists the columns that have no value.
+    pub(super) fn item(&self, cells: &[String], nulls: &[usize]) -> Result<RowItem, String> {
+        // The last line break of UTF-16 leaves a row that consists of one NUL.
+        let key_cell = cells.get(self.header.key).or(cells.first());
+        if key_cell.is_some_and(|cell| cell.contains('\0')) && !self.header.is_from_database() {
+            return Err(UTF_16_PART.to_owned());
+        }
         check_cell_count(self, cells)?;
-        let row = CsvRow::new(self.header, cells, self.reserved.guard);
+        let row = CsvRow::new(self.header, cells, nulls, self.reserved.guard);
 
         let mut item = vec![("key", json::string(&self.key(&row)?))];
         match document(self, &row)? {
             Some(document) => item.push(("value", document)),
             None => item.extend(value_fields(self, &row)?),
         }
-        let mut warnings = row_warnings(self, &row, cells.len());
+        let warnings = row_warnings(self, &row, cells.len());
+        let mut data_loss = row_loss(self, &row);
 
         let ttl = row.cell(self.reserved.ttl).trim();
         if !ttl.is_empty() {
@@ -48,25 +63,26 @@ impl ColumnLayout<'_> {
         if !time.is_empty()
             && let Some(at) = self.reserved.expires_at
         {
-            let (time, warning) =
+            let (time, guess) =
                 expiry(time).map_err(|reason| self.header.cell_error(at, &reason))?;
             item.push(("expires_at", json::string(&time.to_string())));
-            warnings.extend(warning);
+            data_loss = guess.or(data_loss);
         }
 
-        Ok(RowItem { json: json::object(item), warnings })
+        Ok(RowItem { json: json::object(item), data_loss, warnings })
     }
 
     fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
-        // A `guard` column marks the file as an
-        // export. In an export, surrounding whitespace is part of the key.
-        let key = if self.reserved.guard.is_some() { &cell } else { cell.trim() };
+        // A `guard` column marks the file as an export, in which surrounding whitespace is part of
+        // the key. In other files, a byte order mark can remain from joining them.
+        let is_exact = self.reserved.guard.is_some() || self.header.is_from_database();
+        let key = if is_exact { &cell } else { cell.trim_start_matches('\u{feff}').trim() };
 
         if key.is_empty() {
             return Err(self.header.cell_error(self.header.key, "the key is empty"));
         }
-        if self.header.kind == CsvKind::Rows && is_rounded_integer(key) {
+        if self.header.kind == CsvKind::Rows && !is_exact && is_rounded_integer(key) {
             let reason = format!(
                 "{key} looks like a number that a spreadsheet has rounded; format the column as \
                  text and save the file again"
@@ -78,9 +94,9 @@ impl ColumnLayout<'_> {
     }
 }
 
-/// Parses an expiry time. Also returns a warning if the time zone had to be assumed.
-fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
-    if let Ok(time) = cell.parse() {
+/// Parses an expiry time. Also returns a loss if the time zone had to be assumed.
+fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static DataLoss>), String> {
+    if let Some(time) = ImportLine::parse_time(cell) {
         return Ok((time, None));
     }
 
@@ -88,16 +104,18 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
         && let Ok(civil_time) = cell.parse::<DateTime>()
         && let Ok(time) = TimeZone::UTC.to_timestamp(civil_time)
     {
-        return Ok((time, Some(NO_TIME_ZONE_WARNING)));
+        return Ok((time, Some(&NO_TIME_ZONE)));
     }
 
-    // SQL tables use these for "never". They are beyond the range of a timestamp, and the import
-    // later reduces the time to the latest one that the server supports.
+    // SQL tables use this year for "never". Its end is beyond the range of a timestamp, and the
+    // import later reduces the time to the latest one that the server supports.
     let is_in_last_year =
         Pieces::parse(cell).is_ok_and(|time| time.date().year() == Date::MAX.year());
-    if (cell.contains('-') && is_in_last_year) || cell.eq_ignore_ascii_case("infinity") {
+    if cell.contains('-') && is_in_last_year {
         return Ok((Timestamp::MAX, None));
     }
 
-    Err(format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00"))
+    Err(format!(
+        "{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00 UTC"
+    ))
 }

@@ -14,7 +14,10 @@ use anyhow::{Context, ensure};
 use super::header::{CsvHeader, CsvKind};
 use crate::{
     import::rows::options::RowOptions,
-    table::{RESERVED_PREFIX, csv_escape::unescape, number_reader::NumberReader},
+    table::{
+        RESERVED_PREFIX, csv_escape::unescape, number::DecimalSeparator,
+        number_reader::NumberReader,
+    },
 };
 
 pub(super) struct ColumnLayout<'a> {
@@ -60,7 +63,12 @@ impl<'a> ColumnLayout<'a> {
         );
         let number_columns = number_columns(header, &options.numbers)?;
 
-        let reserved = ReservedColumns::find(header);
+        let mut reserved = ReservedColumns::find(header);
+        let mut dialect = options.dialect;
+        if header.is_from_database() {
+            reserved.guard = None;
+            dialect.decimal.get_or_insert(DecimalSeparator::Point);
+        }
 
         let mut fields = Vec::new();
         let mut ignored = Vec::new();
@@ -91,7 +99,7 @@ impl<'a> ColumnLayout<'a> {
 
         Ok(Self {
             header,
-            numbers: NumberReader::new(options.dialect, header.delimiter),
+            numbers: NumberReader::new(dialect, header.delimiter),
             reserved,
             fields,
             ignored,

@@ -7,6 +7,8 @@ use crate::import::input::NOT_UTF_8;
 
 /// The maximum number of column names that an error message lists.
 const COLUMNS_SHOWN_MAX: usize = 10;
+/// Later lines with several cells are more likely to be data than the header.
+const CANDIDATES_MAX: usize = 10;
 
 /// Returns an error that explains why no usable header was found, unless the input does not
 /// look like CSV at all.
@@ -22,11 +24,10 @@ pub(crate) fn explain_missing_header(
 
     // Describe the first line with the most names, which is the most likely header.
     let mut names = Vec::new();
-    for line in line_starts(beginning).filter_map(|start| beginning.get(start..)) {
-        for candidate in candidates(line, delimiter) {
-            if non_empty(&candidate.names).count() > non_empty(&names).count() {
-                names = candidate.names;
-            }
+    let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
+    for candidate in lines.flat_map(|line| candidates(line, delimiter)).take(CANDIDATES_MAX) {
+        if non_empty(&candidate.names).count() > non_empty(&names).count() {
+            names = candidate.names;
         }
     }
     if names.is_empty() {

@@ -2,6 +2,7 @@
 //! output of `export --columns`, and arbitrary rows with `--key`.
 
 mod column_names;
+mod database_rows;
 mod document;
 mod header;
 mod items;
@@ -12,18 +13,23 @@ mod records;
 mod row;
 mod row_checks;
 mod skipped_rows;
+mod syntax_check;
 mod value_cell;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use kvstore_client::Lines;
 
-pub(super) use self::{header::CsvHeader, missing_header::explain_missing_header};
+pub(super) use self::{
+    header::{CsvHeader, TableSyntax},
+    missing_header::explain_missing_header,
+};
 use self::{
-    items::RowItem,
+    items::{NO_TIME_ZONE, RowItem},
     layout::ColumnLayout,
     number_probe::detect_decimal_separator,
     records::{CsvReader, CsvRecord, read_error},
     skipped_rows::SkippedRows,
+    syntax_check::SyntaxCheck,
 };
 use super::{
     batcher::Batcher,
@@ -50,6 +56,9 @@ pub(super) fn read(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let layout = ColumnLayout::new(header, args)?;
+    if header.is_from_database() {
+        return database_rows::read(input.reader(), &layout, parse_mode, batcher);
+    }
     detect_decimal_separator(input, &layout)?;
 
     let (preamble, records) = header.open(input.reader())?;
@@ -71,18 +80,25 @@ fn read_rows(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
+    let check = records.raw_row().and_then(|header_row| SyntaxCheck::new(layout, header_row));
 
     loop {
         let row = batcher.next_line();
-        let outcome = match records.next() {
+        let record = records.next();
+        if let (Some(check), Some(raw_row)) = (&check, records.raw_row())
+            && let Some(reason) = check.check_row(raw_row)
+        {
+            // This row cannot be skipped, because it may be several rows.
+            batcher.flush()?;
+            bail!("row {row}: {reason}");
+        }
+
+        let outcome = match record {
             Ok(CsvRecord::End) => return Ok(()),
             Ok(CsvRecord::Cells(cells)) => convert_row(&cells, row, layout, skipped),
             Ok(CsvRecord::Invalid(reason)) => Ok(RowOutcome::Invalid(reason.to_owned())),
             Err(error) => Err(anyhow!("{}: {error}", read_error(row))),
         };
-        if let Some(warning) = layout.numbers.take_warning() {
-            batcher.note(format!("row {row}: {warning}"))?;
-        }
 
         let parsed = match outcome {
             Ok(RowOutcome::Skipped) => ParsedLine::Blank,
@@ -107,7 +123,7 @@ fn convert_row(
     if skipped.skips(cells, row)? {
         return Ok(RowOutcome::Skipped);
     }
-    match layout.item(cells) {
+    match layout.item(cells, &[]) {
         Ok(item) => Ok(RowOutcome::Item(item)),
         Err(reason) => Ok(RowOutcome::Invalid(reason)),
     }
@@ -123,8 +139,18 @@ fn parse_item<'a>(
     let parsed = parse_line(item.json.as_bytes(), parse_mode, json);
     if let ParsedLine::Item { key, .. } = &parsed {
         for warning in item.warnings {
-            batcher.report_data_loss(warning, key);
+            batcher.note_entry(warning, key);
         }
     }
-    parsed
+
+    // In its own time zone, the entry may not have expired.
+    let may_be_live = item.data_loss == Some(&NO_TIME_ZONE) && !batcher.skips_invalid();
+    if may_be_live && matches!(parsed, ParsedLine::Expired { .. }) {
+        return ParsedLine::Invalid(
+            "its expiry time is without a time zone, and has passed in UTC; add a zone, such as Z \
+             or +01:00"
+                .into(),
+        );
+    }
+    parsed.or_loss(item.data_loss)
 }

@@ -6,7 +6,10 @@
 use std::io::{self, BufRead};
 
 use crate::{
-    import::input::NOT_UTF_8,
+    import::input::{
+        NOT_UTF_8,
+        binary::{UTF_16_PART, resembles_utf_16},
+    },
     limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX},
 };
 
@@ -35,6 +38,8 @@ pub(super) struct CsvReader<'r> {
     whitespace: WhitespaceMode,
     /// Whether the last row ended with CR, in which case a following LF must be skipped.
     is_after_cr: bool,
+    /// The bytes of the last row, if they are kept.
+    raw_row: Option<Vec<u8>>,
     /// The total size of the rows that have been read.
     pub(super) bytes_read: u64,
 }
@@ -65,13 +70,26 @@ impl<'r> CsvReader<'r> {
         delimiter: u8,
         whitespace: WhitespaceMode,
     ) -> Self {
-        Self { reader, delimiter, whitespace, is_after_cr: false, bytes_read: 0 }
+        Self { reader, delimiter, whitespace, is_after_cr: false, raw_row: None, bytes_read: 0 }
+    }
+
+    pub(super) fn keep_raw_rows(&mut self) {
+        self.raw_row = Some(Vec::new());
+    }
+
+    /// Returns the last row up to the first byte of its line break, if rows are kept.
+    pub(super) fn raw_row(&self) -> Option<&[u8]> {
+        self.raw_row.as_deref()
     }
 
     pub(super) fn next(&mut self) -> io::Result<CsvRecord> {
         let is_after_cr = std::mem::take(&mut self.is_after_cr);
         if is_after_cr && self.reader.fill_buf()?.starts_with(b"\n") {
             self.reader.consume(1);
+        }
+
+        if let Some(raw_row) = &mut self.raw_row {
+            raw_row.clear();
         }
 
         let mut row = PartialRow::default();
@@ -89,6 +107,9 @@ impl<'r> CsvReader<'r> {
                 consumed = offset + 1;
             }
 
+            if let Some(raw_row) = &mut self.raw_row {
+                raw_row.extend_from_slice(chunk.get(..consumed).unwrap_or_default());
+            }
             self.reader.consume(consumed);
             row_bytes += consumed;
             self.bytes_read += consumed as u64;
@@ -178,7 +199,8 @@ impl PartialRow {
         match String::from_utf8(cell) {
             Ok(cell) if self.cells.len() < IMPORT_CELLS_MAX => self.cells.push(cell),
             Ok(_) => self.error = Some("the row has more cells than a spreadsheet supports"),
-            Err(_) => self.error = Some(NOT_UTF_8),
+            Err(error) if resembles_utf_16(error.as_bytes()) => self.error = Some(UTF_16_PART),
+            Err(_) => self.error = self.error.or(Some(NOT_UTF_8)),
         }
     }
 
@@ -188,6 +210,9 @@ impl PartialRow {
         }
         self.end_cell(whitespace);
         match self.error {
+            Some(_) if self.cells.iter().any(|cell| cell.contains('\0')) => {
+                CsvRecord::Invalid(UTF_16_PART)
+            }
             Some(reason) => CsvRecord::Invalid(reason),
             None => CsvRecord::Cells(self.cells),
         }

@@ -10,16 +10,27 @@ use crate::table::{
 pub(super) struct CsvRow<'a> {
     pub(super) header: &'a CsvHeader,
     cells: &'a [String],
+    /// The columns in which a database has written a null. Their cells are empty.
+    nulls: &'a [usize],
     /// The content of the `guard` column: space-separated hints, optionally followed by a JSON
     /// object with per-field hints.
     guard: String,
 }
 
 impl<'a> CsvRow<'a> {
-    pub(super) fn new(header: &'a CsvHeader, cells: &'a [String], guard: Option<usize>) -> Self {
+    pub(super) fn new(
+        header: &'a CsvHeader,
+        cells: &'a [String],
+        nulls: &'a [usize],
+        guard: Option<usize>,
+    ) -> Self {
         let guard_cell = guard.and_then(|at| cells.get(at));
         let guard = guard_cell.map(|cell| strip_inner_escapes(cell)).unwrap_or_default();
-        Self { header, cells, guard }
+        Self { header, cells, nulls, guard }
+    }
+
+    pub(super) fn is_null(&self, column: Option<usize>) -> bool {
+        column.is_some_and(|at| self.nulls.contains(&at))
     }
 
     /// Returns the raw content of a cell, or an empty string if the cell does not exist.

@@ -1,11 +1,22 @@
 //! Recognizes CSV rows that have the wrong number of cells or that are probably not data.
 
 use super::{header::CsvKind, layout::ColumnLayout, row::CsvRow};
-use crate::import::rows::suspect_keys::key_warning;
+use crate::import::{record::data_loss::DataLoss, rows::suspect_keys::key_warning};
 
-const IGNORED_COLUMNS_WARNING: &str = "had cells in unrecognized columns, which were not kept";
-const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";
-const OTHER_HEADER_WARNING: &str = "came from a row that looks like the header of another table";
+const IGNORED_COLUMNS: DataLoss = DataLoss {
+    refusal: "has a cell in a column that is unknown or has no name; to keep every column, name \
+              them all and use --key, and to drop such cells",
+    warning: "had cells in unrecognized columns, which were not kept",
+};
+const TOTALS_ROW: DataLoss = DataLoss {
+    refusal: "looks like a totals row; remove it, or to store it",
+    warning: "came from a row that looks like a totals row",
+};
+const OTHER_HEADER: DataLoss = DataLoss {
+    refusal: "looks like the header of another table; import each table from its own file, or to \
+              store this row",
+    warning: "came from a row that looks like the header of another table",
+};
 const SHORT_ROW_WARNING: &str = "came from a row with fewer cells than the header";
 const LONG_ROW_WARNING: &str = "came from a row with empty cells beyond the last column";
 const SUM_LABELS: [&str; 7] =
@@ -22,48 +33,48 @@ pub(super) fn check_cell_count(layout: &ColumnLayout<'_>, cells: &[String]) -> R
     }
 
     if count < layout.cells_min {
+        let cause = match cells.first().map(|cell| cell.trim()) {
+            Some("```") => "it ends a code block of Markdown, so remove it",
+            Some(cell) if cell.ends_with(" rows)") || cell == "(1 row)" => {
+                "it is the footer of psql, so export with `psql --csv`"
+            }
+            _ => "the input may be truncated, or a cell may need quotes",
+        };
         let cells = kvstore_text::counted(count as u64, "cell", "cells");
-        return Err(format!(
-            "the row has {cells} but the header has {columns} columns; the input may be \
-             truncated, or a cell may need quotes"
-        ));
+        return Err(format!("the row has {cells} but the header has {columns} columns; {cause}"));
     }
     Ok(())
 }
 
-/// Returns the signs that a row is not the data that the user expects.
+/// Returns the reason why a row cannot be stored completely, or is probably not data.
+pub(super) fn row_loss(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Option<&'static DataLoss> {
+    if layout.ignored.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()) {
+        return Some(&IGNORED_COLUMNS);
+    }
+    if is_export(layout) {
+        return None;
+    }
+
+    let label = label(layout, row);
+    if SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum)) {
+        return Some(&TOTALS_ROW);
+    }
+
+    let key_name = layout.header.names.get(layout.header.key)?;
+    let is_other_header =
+        layout.header.kind == CsvKind::Rows && key_name.eq_ignore_ascii_case(label);
+    is_other_header.then_some(&OTHER_HEADER)
+}
+
+/// Returns what is unusual about a row that is stored exactly as it is written.
 pub(super) fn row_warnings(
     layout: &ColumnLayout<'_>,
     row: &CsvRow<'_>,
     cell_count: usize,
 ) -> Vec<&'static str> {
     let mut warnings = Vec::new();
-    if layout.ignored.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()) {
-        warnings.push(IGNORED_COLUMNS_WARNING);
-    }
-
-    let label = row.cell(Some(layout.header.key)).trim().trim_end_matches(':');
-    // A file with a `guard` column comes from a kvstore export. In an export of keys and values,
-    // `total` is an ordinary key.
-    let is_entries_export =
-        layout.header.kind == CsvKind::Entries && layout.reserved.guard.is_some();
-    let has_sum_label = SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
-    if has_sum_label && !is_entries_export {
-        warnings.push(TOTALS_ROW_WARNING);
-    }
-
-    let key_name = layout.header.names.get(layout.header.key);
-    if layout.header.kind == CsvKind::Rows
-        && key_name.is_some_and(|name| name.eq_ignore_ascii_case(label))
-    {
-        warnings.push(OTHER_HEADER_WARNING);
-    }
-
-    // Other programs may turn a key into `42.0` or `NaN`, but a kvstore export does not.
-    if layout.reserved.guard.is_none()
-        && let Some(warning) = key_warning(label)
-    {
-        warnings.push(warning);
+    if !is_export(layout) {
+        warnings.extend(key_warning(label(layout, row)));
     }
 
     if cell_count < layout.width {
@@ -73,4 +84,14 @@ pub(super) fn row_warnings(
         warnings.push(LONG_ROW_WARNING);
     }
     warnings
+}
+
+/// Returns whether kvstore or a database wrote the file, so that keys such as `total` and `42.0`
+/// are ordinary keys.
+const fn is_export(layout: &ColumnLayout<'_>) -> bool {
+    layout.reserved.guard.is_some() || layout.header.is_from_database()
+}
+
+fn label<'a>(layout: &ColumnLayout<'_>, row: &CsvRow<'a>) -> &'a str {
+    row.cell(Some(layout.header.key)).trim().trim_end_matches(':')
 }

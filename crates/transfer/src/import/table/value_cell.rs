@@ -19,6 +19,10 @@ pub(super) fn value_fields(
     layout: &ColumnLayout<'_>,
     row: &CsvRow<'_>,
 ) -> Result<ItemFields, String> {
+    if row.is_null(layout.reserved.value) {
+        return Ok(vec![("value", "null".to_owned())]);
+    }
+
     let cell = ValueCell::read(layout, row)?;
     let encoding = row.cell(layout.reserved.encoding).trim();
     let content_type = row.text("content_type", layout.reserved.content_type)?;

@@ -98,17 +98,16 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
     browser.wait("the count", "document.getElementById('total').innerText.trim() === '2 keys'");
     // A data row must not be mistaken for the header, even if it has more non-empty cells than the
     // header or contains many commas.
-    for csv in
-        [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"]
-    {
-        open_import_dialog(&browser, "header.csv", csv);
-        browser.wait(
-            csv,
-            "[...document.querySelectorAll('#import-sample dt')].map((key) => \
-             key.innerText).join() === 'Ada,Bob'",
-        );
-        browser.click("#import-form [value=cancel]");
-    }
+    open_import_dialog(&browser, "index.csv", ",name,city\n0,Ada,Bath\n1,Bob,Ulm\n");
+    expect_validation_error(&browser, "Row 2: the entry \"Ada\" has a cell in a column");
+    browser.click("#import-form [value=cancel]");
+    open_import_dialog(&browser, "header.csv", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n");
+    browser.wait(
+        "the keys",
+        "[...document.querySelectorAll('#import-sample dt')].map((key) => key.innerText).join() \
+         === 'Ada,Bob'",
+    );
+    browser.click("#import-form [value=cancel]");
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
@@ -170,16 +169,20 @@ fn import_format_is_never_guessed_from_a_single_field() {
     browser.click("#import-key option[value='=/_id/$oid']");
     confirm_import(&browser, "1 entry");
     assert_eq!(get("65f0"), "{\"_id\":{\"$oid\":\"65f0\"},\"n\":9007199254740993}");
+    open_import_dialog(&browser, "marked.json", "\u{feff}{\"x\": 1, \"y\": 2, \"z\": 3}");
+    confirm_import(&browser, "3 entries");
+    open_import_dialog(&browser, "vault.json", r#"{"lease_duration":0,"data":{"a":"1"}}"#);
+    expect_validation_error(&browser, "a response from Vault");
+    browser.click("#import-key option[value=map]");
+    wait_for(&browser, "Import 2 entries");
+    browser.click("#import-form [value=cancel]");
     open_import_dialog(
         &browser,
         "later.ndjson",
         &["a", "b"]
-            .map(|key| {
-                format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{metadata},\"owner\":1}}\n")
-            })
+            .map(|key| format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{metadata}}}\n"))
             .concat(),
     );
-    wait_for(&browser, "2 entries had the field \"owner\" from a newer version");
     confirm_import(&browser, "2 entries");
     assert_eq!(get("b"), "of b");
     let session = r#"{"db":0,"key":"session","ttl":600,"type":"string","value":"abc"}"#;
@@ -213,7 +216,7 @@ fn imports_from_other_stores_match_the_command_line() {
             "1 entry",
         ),
         (
-            r#"[{"key":"cloud","value":"/w==","base64":true},{"key":"flare","value":"1","metadata":{"a":1}}]"#,
+            r#"[{"key":"cloud","value":"/w==","base64":true},{"key":"flare","value":"1","metadata":null}]"#,
             "2 entries",
         ),
         (r#"{"db":0,"key":"redis","ttl":-1,"type":"string","value":"1","size":1}"#, "1 entry"),

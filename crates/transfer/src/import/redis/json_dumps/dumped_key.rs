@@ -2,7 +2,7 @@
 //! the key's name if it comes from redis-dump, but not if it comes from redis-dump-load.
 
 use kvstore_types::CollectionKind;
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{import::redis::visitor::RedisElement, json::RawFields};
@@ -24,8 +24,8 @@ pub(super) struct DumpedKey<'a> {
     pub(super) ttl: Option<f64>,
     /// The expiry time as a Unix timestamp in seconds.
     pub(super) expireat: Option<f64>,
-    #[serde(rename = "size")]
-    pub(super) _size: Option<IgnoredAny>,
+    #[serde(borrow)]
+    pub(super) size: Option<&'a RawValue>,
 }
 
 /// Parses an item.

@@ -18,7 +18,10 @@ use super::{
     writer::RedisWriter,
 };
 use crate::{
-    import::{json_reader::JsonReader, lines::parser::parse_line, record::ParsedLine},
+    import::{
+        json_reader::JsonReader, lines::parser::parse_line, other_stores::decode_dumped_base64,
+        record::ParsedLine,
+    },
     json::on_one_line,
 };
 
@@ -49,7 +52,7 @@ fn read_map(json: &mut JsonReader<'_>, writer: &mut RedisWriter<'_>) -> anyhow::
 }
 
 fn read_items(json: &mut JsonReader<'_>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
-    while let Some(first) = json.peek()? {
+    while let Some(first) = json.peek_document()? {
         if first != b'[' {
             write_item(json.value()?, writer)?;
             continue;
@@ -78,7 +81,7 @@ fn write_item(text: &str, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
 }
 
 fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
-    let Some(DumpedKey { db, key: Some(name), r#type, value, ttl, expireat, .. }) = dumped else {
+    let Some(DumpedKey { db, key: Some(name), r#type, value, ttl, expireat, size }) = dumped else {
         return writer.push(ParsedLine::Invalid(
             "the input is a Redis dump, but this item is not a key with db, key, type and value"
                 .into(),
@@ -90,20 +93,31 @@ fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> any
         name: name.into_bytes(),
         expires_at_millis: expiry_millis(expireat, ttl, writer.now_millis()),
     };
-    write_value(&key, &r#type, value.get(), writer)
+    if expireat.is_some_and(|seconds| seconds <= 0.0) {
+        let reason = "has an expireat that is not later than 1970-01-01, so it may not be meant \
+                      to expire";
+        return writer.invalid(&key, reason);
+    }
+
+    let size = size.and_then(|size| size.get().parse().ok());
+    write_value(&key, &r#type, value.get(), size, writer)
 }
 
 fn write_value(
     key: &RedisKey,
     type_name: &str,
     json: &str,
+    size: Option<u64>,
     writer: &mut RedisWriter<'_>,
 ) -> anyhow::Result<()> {
     let unfit = format!("has a value that does not fit its type {type_name}");
 
     match CollectionKind::from_name(type_name) {
         None if type_name == "string" => match serde_json::from_str::<String>(json) {
-            Ok(text) => writer.string(key, text.as_bytes()),
+            Ok(text) => {
+                let decoded = decode_dumped_base64(&text, size);
+                writer.string(key, decoded.as_deref().unwrap_or(text.as_bytes()))
+            }
             Err(_) => writer.invalid(key, &unfit),
         },
         None | Some(CollectionKind::Stream) => {

@@ -6,6 +6,7 @@ use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use super::{
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor},
     expiring_hash::{read_expiring_fields, read_expiring_hash, read_expiring_listpack},
+    forks::{read_dragonfly_hash, read_dragonfly_set},
     packed::{
         PackedFormat::{self, Intset, Listpack, Ziplist},
         PackedString,
@@ -27,6 +28,8 @@ const SCORE_NEGATIVE_INFINITY: u8 = 255;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RdbDialect {
     Redis,
+    /// The earlier versions of Redis, which Dragonfly and KeyDB extend.
+    Fork,
     /// The format that Valkey 9 introduced.
     Valkey,
 }
@@ -48,6 +51,10 @@ pub(super) enum RdbLayout {
     ExpiringListpack,
     /// A count, followed by fields with an expiry time after each value, as written by Valkey.
     ExpiringFields,
+    /// A count, followed by fields with an expiry time as text after each value.
+    DragonflyHash,
+    /// A count, followed by members with an expiry time as text after each one.
+    DragonflySet,
     /// A stream in this revision of the stream format.
     StreamNodes(u8),
 }
@@ -64,7 +71,7 @@ pub(super) enum RdbElementFormat {
 impl RdbLayout {
     /// Returns the collection and layout for a record's type code, or `None` if it is unknown.
     pub(super) fn of_type(code: u8, dialect: RdbDialect) -> Option<(CollectionKind, Self)> {
-        let is_valkey = dialect == RdbDialect::Valkey;
+        let is_fork = dialect == RdbDialect::Fork;
 
         Some(match code {
             1 => (List, Self::Counted(RdbElementFormat::Member)),
@@ -84,9 +91,11 @@ impl RdbLayout {
             19 => (Stream, Self::StreamNodes(2)),
             20 => (Set, Self::Packed(Listpack)),
             21 => (Stream, Self::StreamNodes(3)),
-            22 if is_valkey => (Hash, Self::ExpiringFields),
+            22 if dialect != RdbDialect::Redis => (Hash, Self::ExpiringFields),
+            31 if is_fork => (Hash, Self::DragonflyHash),
+            32 if is_fork => (Set, Self::DragonflySet),
             // The remaining codes have these meanings only in Redis.
-            _ if is_valkey => return None,
+            _ if dialect != RdbDialect::Redis => return None,
             24 => (Hash, Self::ExpiringHash),
             25 => (Hash, Self::ExpiringListpack),
             26 => (Stream, Self::StreamNodes(4)),
@@ -114,6 +123,8 @@ impl RdbLayout {
             Self::ExpiringHash => read_expiring_hash(reader, visitor)?,
             Self::ExpiringFields => read_expiring_fields(reader, visitor)?,
             Self::ExpiringListpack => read_expiring_listpack(reader, visitor)?,
+            Self::DragonflyHash => read_dragonfly_hash(reader, visitor)?,
+            Self::DragonflySet => read_dragonfly_set(reader, visitor)?,
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),
         }
 

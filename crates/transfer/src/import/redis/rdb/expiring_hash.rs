@@ -63,7 +63,11 @@ pub(super) fn read_expiring_listpack(
 }
 
 /// Returns a field of a hash, with its deadline if it has a TTL.
-const fn field(name: Vec<u8>, value: Vec<u8>, expires_at_millis: Option<i64>) -> RedisElement {
+pub(super) const fn field(
+    name: Vec<u8>,
+    value: Vec<u8>,
+    expires_at_millis: Option<i64>,
+) -> RedisElement {
     match expires_at_millis {
         Some(deadline) => RedisElement::ExpiringField(name, value, deadline),
         None => RedisElement::Field(name, value),

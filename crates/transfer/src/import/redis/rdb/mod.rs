@@ -3,6 +3,8 @@
 
 mod collection;
 mod expiring_hash;
+mod forks;
+mod hash_templates;
 mod listpack;
 mod lzf;
 mod packed;
@@ -20,30 +22,42 @@ mod ziplist;
 use std::{io::BufRead, ops::RangeInclusive};
 
 use anyhow::{Result, anyhow, bail, ensure};
+use kvstore_types::CollectionKind;
 
 use self::{
     collection::{RdbDialect, RdbLayout},
+    hash_templates::HashTemplates,
     reader::{LimitedString, RdbReader, corrupt},
 };
-use super::visitor::{RedisKey, RedisVisitor};
+use super::visitor::{CollectionTrailer, RedisKey, RedisVisitor};
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 /// The length of the header, which is `REDIS` or `VALKEY` followed by the digits of the version.
 pub(super) const HEADER_BYTES: usize = 9;
 /// The format versions from Redis 2.6 to Redis 8.10. Valkey used version 11 before Valkey 9.
 const REDIS_VERSIONS: RangeInclusive<u32> = 6..=15;
+/// The last version before Redis began to use the type codes that Dragonfly had taken.
+const FORK_VERSION_MAX: u32 = 11;
 const VALKEY_VERSION: u32 = 80;
 /// The length of the hexadecimal marker that `redis-cli --rdb -` leaves after the checksum.
 const END_MARKER_BYTES: usize = 40;
 
 const AOF_BASE: &str = "the file is the base of an append-only file (AOF), so it lacks all later \
     writes; import from the server with --from-redis, or run SAVE and import dump.rdb";
+const SLOT_MIGRATION: &str = "the RDB file was saved while its node was receiving slots, so it has \
+    only some of their keys. Wait for the migration to end, and save the file again";
 
 // The type codes of records. `collection.rs` has the codes of collections.
 const STRING: u8 = 0;
 const MODULE_VALUE: u8 = 7;
 const ARRAY: u8 = 28;
+const TEMPLATE_LISTPACK: u8 = 30;
+const TEMPLATE_STRINGS: u8 = 32;
+const ENTERPRISE_IDLE: u8 = 107;
+const ENTERPRISE_SLOT: u8 = 121;
+const HASH_TEMPLATE: u8 = 242;
 const KEY_METADATA: u8 = 243;
+const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const FUNCTION: u8 = 245;
 const MODULE_AUX: u8 = 247;
@@ -71,6 +85,7 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
     let reader = &mut RdbReader::new(input);
     let dialect = read_header(reader)?;
     let mut next_key = NextKey::default();
+    let mut templates = HashTemplates::default();
 
     loop {
         let offset = reader.offset();
@@ -90,12 +105,30 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
             AUX => read_auxiliary_field(reader, visitor)?,
             // The eviction statistics of the next key.
             FREQUENCY => reader.skip(1)?,
-            IDLE => reader.skip_numbers(1)?,
+            IDLE | ENTERPRISE_IDLE => reader.skip_numbers(1)?,
+            ENTERPRISE_SLOT => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
             FUNCTION => visitor.library(&reader.string()?)?,
             // A cluster slot, its number of keys, and its number of keys with a TTL.
             SLOT_INFO => reader.skip_numbers(3)?,
             KEY_METADATA if dialect == RdbDialect::Redis => unsupported::skip_key_metadata(reader)?,
+            VALKEY_SLOT_IMPORT if dialect == RdbDialect::Valkey => bail!(SLOT_MIGRATION),
+            HASH_TEMPLATE if dialect == RdbDialect::Redis => templates.read_template(reader)?,
+            code @ (TEMPLATE_LISTPACK | TEMPLATE_STRINGS) if dialect == RdbDialect::Redis => {
+                visitor.begin(&next_key.read(reader)?, CollectionKind::Hash)?;
+                if code == TEMPLATE_LISTPACK {
+                    templates.read_listpack(reader, visitor)?;
+                } else {
+                    templates.read_strings(reader, visitor)?;
+                }
+                visitor.end(CollectionTrailer::default())?;
+            }
+            forks::KEY_FLAGS if dialect == RdbDialect::Fork => forks::skip_key_flags(reader)?,
+            code @ (forks::JSON | forks::CRON_JOB) if dialect == RdbDialect::Fork => {
+                let key = next_key.read(reader)?;
+                let name = forks::skip_value(reader, code)?;
+                visitor.unsupported(&key, &unsupported_type(name))?;
+            }
             STRING => {
                 let key = next_key.read(reader)?;
                 read_string_value(reader, &key, visitor)?;
@@ -137,7 +170,7 @@ fn read_header(reader: &mut RdbReader<'_>) -> Result<RdbDialect> {
 
     if let Some(version) = version_after("REDIS", &header) {
         ensure!(REDIS_VERSIONS.contains(&version), unknown(&format!("version {version}")));
-        return Ok(RdbDialect::Redis);
+        return Ok(if version <= FORK_VERSION_MAX { RdbDialect::Fork } else { RdbDialect::Redis });
     }
     if let Some(version) = version_after("VALKEY", &header) {
         ensure!(version == VALKEY_VERSION, unknown(&format!("version {version}")));
@@ -151,9 +184,12 @@ fn version_after(magic: &str, header: &[u8]) -> Option<u32> {
     digits.parse().ok()
 }
 
-/// Reads a name and a value that describe the file. Only `aof-base` affects an import.
+/// Reads a name and a value that describe the file. Few of them affect an import.
 fn read_auxiliary_field(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
     let name = reader.string()?;
+    if name == forks::EXPIRING_MEMBER {
+        return forks::read_member_expiry(reader, visitor);
+    }
     let value = reader.string_within_limit()?;
 
     let is_enabled = matches!(value, LimitedString::Bytes(value) if value == b"1");
@@ -210,8 +246,9 @@ fn reject_trailing_data(reader: &mut RdbReader<'_>) -> Result<()> {
 
 fn unknown(what: &str) -> anyhow::Error {
     anyhow!(
-        "the RDB file has {what}, which kvstore cannot read. Load the file into a Redis or Valkey \
-         server, and import from that server with `--from-redis`"
+        "the RDB file has {what}, which kvstore cannot read. Use `--from-redis` to import from \
+         the server that wrote the file, or from the same product and version after it has loaded \
+         the file"
     )
 }
 

@@ -230,12 +230,12 @@ fn unknown_versions_and_types_are_named() {
         (&b"REDIS0005"[..], "version 5,"),
         (b"REDIS0016", "version 16,"),
         (b"VALKEY081", "version 81,"),
-        (b"REDIS0015\x1e", "type 30 at byte 9,"),
+        (b"REDIS0015\x21", "type 33 at byte 9,"),
         (b"REDIS0012\x16", "type 22 at byte 9,"),
         (b"VALKEY080\x18", "type 24 at byte 9,"),
-        (b"VALKEY080\xf3", "type 243 at byte 9,"),
+        (b"REDIS0009\xc9", "type 201 at byte 9,"),
     ] {
-        assert_fails(file, &[name, "--from-redis"]);
+        assert_fails(file, &[name, "--from-redis", "the server that wrote the file"]);
     }
 }
 
