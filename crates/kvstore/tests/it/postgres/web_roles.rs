@@ -203,5 +203,5 @@ fn node_with_a_web_role_does_not_lock_itself_out() {
 
     let node = serve(&database.url("anon"), &[]);
     assert_serves(&node, "degraded");
-    assert!(node.log().contains("give the nodes a role of their own"), "{}", node.log());
+    assert!(node.log().contains("give the nodes a separate role"), "{}", node.log());
 }
