@@ -32,6 +32,10 @@ export const has = (right) => access.value?.grants.some(({ rights }) => rights.i
 export const may = (right, key) =>
   access.value?.grants.some(({ rights, prefixes }) => rights.includes(right) && (!prefixes.length || prefixes.some((one) => key.startsWith(one)))) ?? false;
 
+/** Whether the token has all the rights of these grants. */
+export const includes = (grants) =>
+  grants.every(({ rights, prefixes }) => rights.every((right) => (prefixes.length ? prefixes : [""]).every((prefix) => may(right, prefix))));
+
 /** How a new key in a folder begins: with the folder, or with a writable prefix inside it. Null where none can be written there. */
 export const writableWithin = (folder) => (may("write", folder) ? folder : prefixesOf("write").find((prefix) => prefix.startsWith(folder)) ?? null);
 

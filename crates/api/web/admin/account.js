@@ -3,8 +3,9 @@
 import { has } from "./access.js";
 import * as api from "./api.js";
 import { open } from "./dialogs.js";
+import { formatTtl } from "./editing/durations.js";
 import { Icon } from "./icons.js";
-import { duration, exact, timeLeft, visible } from "./words.js";
+import { exact, timeLeft, visible } from "./words.js";
 import { html } from "./preact.js";
 
 /** A line for each grant. */
@@ -17,7 +18,7 @@ const nameOf = ({ name }) => (name === "-" ? "Root token" : name);
 const Rights = ({ access, close }) => html`<form method="dialog" id="rights" onSubmit=${() => close(null)}>
   <h2 id="dialog-title">${nameOf(access)}</h2>
   <${Grants} grants=${access.grants} />
-  ${access.expires_at && html`<p class="quiet" title=${exact(access.expires_at)}>This token expires in ${duration(timeLeft(access.expires_at))}.</p>`}
+  ${access.expires_at && html`<p class="quiet" title=${exact(access.expires_at)}>This token expires in ${formatTtl(timeLeft(access.expires_at))}.</p>`}
   ${access.requests_per_second && html`<p class="quiet">This token is limited to ${access.requests_per_second} requests per second.</p>`}
   <div class="actions"><button type="button" id="log-out" onClick=${api.logOut}>Log out</button><button class="filled" autofocus>Close</button></div>
 </form>`;

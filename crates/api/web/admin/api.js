@@ -13,6 +13,11 @@ const TOKEN = "kvstore-token";
 const PREVIEW_BYTES = 200;
 /** Keys that are read at once; few, since each value may be large. */
 const READ_KEYS = 100;
+/** The pauses before a write whose outcome is unknown is sent again. */
+const RETRY_MS = [200, 1000, 2000];
+/** A response counts as lost after this time, plus the time that the request's body takes on a very slow connection. */
+const WRITE_MS = 30_000;
+const SLOW_BYTES_PER_MS = 10;
 
 /** Whether the server answers. */
 export const reachable = new Shared(true);
@@ -22,6 +27,16 @@ export class Refused extends Error {
   constructor(status, problem) {
     super(problem.detail ?? `The server responded with status ${status}.`);
     this.status = status;
+    // A proxy's error page says nothing about what the server did.
+    this.mayBeApplied = status >= 500 && (!problem.type || status === 504 || problem.outcome === "unknown");
+  }
+}
+
+/** A write may or may not have been applied. If it has an idempotency key, `repeat` safely sends it again. */
+export class OutcomeUnknown extends Error {
+  constructor(repeat) {
+    super("The server did not confirm the change, so it may or may not have been applied.");
+    this.repeat = repeat;
   }
 }
 
@@ -41,7 +56,12 @@ let asked = null;
 /** Forgets the token, and all that was read with it. */
 export function logOut() {
   sessionStorage.removeItem(TOKEN);
-  history.replaceState(null, "", "#");
+  startOver();
+}
+
+/** Forgets all that was read. */
+export function startOver() {
+  history.replaceState(history.state, "", "#");
   location.reload();
 }
 
@@ -84,6 +104,37 @@ async function call(path, options = {}) {
   }
 }
 
+/** Sends a write once, and returns the text of the response. */
+async function writeOnce(path, options) {
+  try {
+    return await (await call(path, options)).text();
+  } catch (error) {
+    throw error instanceof Refused && !error.mayBeApplied ? error : new OutcomeUnknown();
+  }
+}
+
+/** Sends a write with an idempotency key, and repeats it while its outcome is unknown. Returns the parsed response. */
+function writeWithRetries(path, options) {
+  const headers = { "Idempotency-Key": crypto.getRandomValues(new Uint32Array(4)).join("-"), ...options.headers };
+  const timeout = WRITE_MS + Math.ceil((options.body?.size ?? options.body?.length ?? 0) / SLOW_BYTES_PER_MS);
+  let isInDoubt = false;
+  const repeat = async () => {
+    for (const pause of [0, ...RETRY_MS]) {
+      if (pause) await new Promise((over) => { setTimeout(over, pause); });
+      try {
+        return JSON.parse(await writeOnce(path, { ...options, headers, signal: AbortSignal.timeout(timeout) }) || "null");
+      } catch (error) {
+        // These statuses describe only the retry, so an earlier attempt may still have been applied.
+        const isAboutRetry = isInDoubt && (error.status >= 500 || [403, 408].includes(error.status));
+        if (error instanceof Refused && !isAboutRetry) throw error;
+        isInDoubt = true;
+      }
+    }
+    throw new OutcomeUnknown(repeat);
+  };
+  return repeat();
+}
+
 const query = (parameters) => new URLSearchParams(Object.entries(parameters).filter(([, value]) => value !== "" && value != null));
 const json = async (parameters, options) => (await call(`${KV}?${query(parameters)}`, options)).json();
 
@@ -117,7 +168,7 @@ export async function deleteRange(prefix, tell) {
   for (let cursor = ""; cursor != null;) {
     // The least key is U+0001: it stands for "from the beginning".
     const range = prefix ? { prefix } : { start: "\u0001" };
-    const part = await json({ ...range, cursor }, { method: "DELETE" });
+    const part = JSON.parse(await writeOnce(`${KV}?${query({ ...range, cursor })}`, { method: "DELETE" }));
     total += part.deleted;
     tell(total);
     cursor = part.next_cursor;
@@ -165,24 +216,28 @@ export async function beginning(key, signal) {
 
 /** Stores a value where the key has this revision still; 0 is for a key that must be absent. */
 export async function write(key, body, { type, ttl, revision }) {
+  // The browser would send U+FFFD in place of a lone surrogate.
+  if (!key.isWellFormed() || body.isWellFormed?.() === false) {
+    throw new Error("The text contains half of a Unicode surrogate pair, which can't be stored. Remove that character.");
+  }
+  if (/[^ -~]/u.test(type ?? "")) throw new Error("A media type can contain only ASCII characters. Use a type such as text/plain.");
   const headers = { "Content-Type": type || "application/octet-stream", Prefer: "return=minimal" };
   headers[revision ? "If-Match" : "If-None-Match"] = revision ? `"${revision}"` : "*";
-  return json({ key, raw: true, ttl }, { method: "PUT", headers, body });
+  return writeWithRetries(`${KV}?${query({ key, raw: true, ttl })}`, { method: "PUT", headers, body });
 }
 
 const JSON_TYPE = { "Content-Type": "application/json", Prefer: "return=minimal" };
 
 /** Sets after how many seconds an entry expires; null is for never. */
-export const expire = (key, ttl) => json({ key }, { method: "PATCH", headers: JSON_TYPE, body: JSON.stringify({ ttl }) });
+export const expire = (key, ttl) => writeWithRetries(`${KV}?${query({ key })}`, { method: "PATCH", headers: JSON_TYPE, body: JSON.stringify({ ttl }) });
 
-export const remove = (key, revision) => call(`${KV}?${query({ key })}`, { method: "DELETE", headers: { "If-Match": `"${revision}"` } });
+export const remove = (key, revision) => writeWithRetries(`${KV}?${query({ key })}`, { method: "DELETE", headers: { "If-Match": `"${revision}"` } });
 
 /** Stores and deletes, all or nothing; each item is a JSON text. */
-export const batch = (items) => call(`${KV}batch/`, { method: "POST", headers: JSON_TYPE, body: `{"items":[${items.join()}]}` });
+export const batch = (items) => writeWithRetries(`${KV}batch/`, { method: "POST", headers: JSON_TYPE, body: `{"items":[${items.join()}]}` });
 
 /** Adds elements to a collection. `body` is a JSON text. */
-export const appendElements = (key, body, idempotencyKey) =>
-  call(`${V1}elements/?${query({ key })}`, { method: "POST", headers: { ...JSON_TYPE, "Idempotency-Key": idempotencyKey }, body });
+export const appendElements = (key, body) => writeWithRetries(`${V1}elements/?${query({ key })}`, { method: "POST", headers: JSON_TYPE, body });
 
 /** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
 export async function* entriesBelow(prefix) {
@@ -244,7 +299,7 @@ export const changes = async (prefix, cursor, signal) =>
 /** Runs Redis commands. Strings in the results are in base64, and integers that a number cannot represent are BigInts. */
 export async function redisPipeline(commands) {
   const headers = { ...JSON_TYPE, "Upstash-Encoding": "base64" };
-  const text = await (await call(`${V1}redis/pipeline/`, { method: "POST", headers, body: JSON.stringify(commands) })).text();
+  const text = await writeOnce(`${V1}redis/pipeline/`, { method: "POST", headers, body: JSON.stringify(commands) });
   return JSON.parse(text, (_, value, context) => (Number.isInteger(value) && !Number.isSafeInteger(value) && context ? BigInt(context.source) : value));
 }
 
@@ -258,5 +313,5 @@ export const access = async () => (await call(`${V1}access/`)).json();
 export const tokens = async () => (await (await call(`${V1}tokens/`)).json()).tokens;
 /** Makes a token; the answer alone has what its bearer sends. */
 export const createToken = async (token) =>
-  (await call(`${V1}tokens/`, { method: "POST", headers: JSON_TYPE, body: JSON.stringify(token) })).json();
-export const revokeToken = (name) => call(`${V1}tokens/${name}/`, { method: "DELETE" });
+  JSON.parse(await writeOnce(`${V1}tokens/`, { method: "POST", headers: JSON_TYPE, body: JSON.stringify(token) }));
+export const revokeToken = (name) => writeOnce(`${V1}tokens/${name}/`, { method: "DELETE" });

@@ -5,21 +5,26 @@ import { text } from "./bytes.js";
 import { readStored } from "./collections/field-ttls.js";
 import { KINDS, lengthInWords, parseHead } from "./collections/heads.js";
 import { open } from "./dialogs.js";
+import { useShared } from "./shared.js";
 import { editable } from "./text.js";
-import { html, useState } from "./preact.js";
+import { html, useLayoutEffect, useRef } from "./preact.js";
 
-function Conflict({ title, theirs, mine, close }) {
-  const [typed, type] = useState(mine);
+function Conflict({ title, theirs, draft, close }) {
+  const mine = useRef();
+  useShared(draft.changes);
+  // The dialog can open while the user is typing.
+  useLayoutEffect(() => { if (document.activeElement !== mine.current) mine.current.setSelectionRange(draft.caret, draft.caret); });
   return html`<form id="conflict" onSubmit=${(event) => event.preventDefault()}>
     <h2 id="dialog-title">${title}</h2>
     <div class="columns">
       <div><label for="theirs">Theirs</label><textarea id="theirs" readOnly spellcheck=${false} value=${theirs} /></div>
-      <div><label for="mine">Mine</label><textarea id="mine" autofocus spellcheck=${false} value=${typed} onInput=${(event) => type(event.target.value)} /></div>
+      <div><label for="mine">Mine</label><textarea id="mine" ref=${mine} autofocus spellcheck=${false} value=${draft.text}
+        onInput=${({ target }) => draft.edit(target.value, target.selectionEnd)} /></div>
     </div>
     <div class="actions">
       <button type="button" value="cancel" onClick=${() => close(null)}>Continue editing</button>
-      <button type="button" value="theirs" onClick=${() => close({ keep: "theirs" })}>Use their value</button>
-      <button type="button" value="mine" class="danger" onClick=${() => close({ keep: "mine", text: typed })}>Overwrite with mine</button>
+      <button type="button" value="theirs" onClick=${() => close("theirs")}>Use their value</button>
+      <button type="button" value="mine" class="danger" onClick=${() => close("mine")}>Overwrite with mine</button>
     </div>
   </form>`;
 }
@@ -36,16 +41,11 @@ async function theirs(key) {
   return { revision: about.revision, shown };
 }
 
-/** Writes by `write(text, revision)`, and asks where the key has another revision. Gives the entry, "theirs", or null to go on editing. */
-export async function resolveConflict({ mine, revision, key }, write) {
-  try {
-    return await write(mine, revision);
-  } catch (error) {
-    if (error.status !== 412) throw error;
-  }
-  const other = await theirs(key);
-  const title = revision ? "Another client has changed this value" : "This key already exists";
-  const choice = await open(Conflict, { title, theirs: other.shown, mine, width: "wide" });
-  if (choice?.keep !== "mine") return choice?.keep ?? null;
-  return resolveConflict({ key, mine: choice.text, revision: other.revision }, write);
+/** Lets the user merge the stored value into a draft. `keep` is "mine", "theirs", or null to go on editing. `revision` is that of their value. */
+export async function askAboutConflict(key, draft) {
+  const other = await theirs(key).catch((error) => {
+    throw new Error(`Nothing was saved, because another client has changed this key. Its value could not be read: ${error.message}`, { cause: error });
+  });
+  const title = draft.base ? "Another client has changed this value" : "This key already exists";
+  return { keep: await open(Conflict, { title, theirs: other.shown, draft, width: "wide" }), revision: other.revision };
 }

@@ -62,6 +62,7 @@ async function deletePart(part) {
       await api.batch(entries.map((entry) => deletion({ key: entry.key, revision: (attempt < ATTEMPTS || needsUndo(entry)) && entry.revision })));
       return entries;
     } catch (error) {
+      if (error instanceof api.OutcomeUnknown) error.entries = entries;
       if (error.status !== 412) throw error;
       entries = await collect(entriesOf(keysOf(entries)));
       const hasGrown = entries?.some((entry) => needsUndo(entry) && isPaged(entry));
@@ -89,8 +90,9 @@ async function restorePart(part) {
   return 0;
 }
 
-/** The undo of a deletion. After a failure it can be called again, and goes on where it was. */
-function undoOf(entries) {
+/** The undo of a deletion. After a failure it can be called again, and goes on where it was.
+ * If a write `isInDoubt`, a key that exists may never have been deleted, or may have been restored already. */
+function undoOf(entries, isInDoubt = false) {
   const parts = [...batches(entries)];
   let [restored, expired] = [0, 0];
   return async () => {
@@ -100,13 +102,16 @@ function undoOf(entries) {
         restored += await restorePart(live);
         expired += parts[0].length - live.length;
       }
+    } catch (error) {
+      isInDoubt ||= error instanceof api.OutcomeUnknown;
+      throw error;
     } finally {
       reloadAll();
     }
     const taken = entries.length - restored - expired;
     tell([
       `${counted(restored, "key")} restored.`,
-      taken && `${counted(taken, "key")} had been written again and kept the newer value.`,
+      taken && `${counted(taken, "key")} ${isInDoubt ? "already existed" : "had been written again and kept the newer value"}.`,
       expired && `${counted(expired, "key")} had expired.`,
     ].filter(Boolean).join(" "));
   };
@@ -114,15 +119,23 @@ function undoOf(entries) {
 
 async function deleteWithUndo(entries) {
   const deleted = [];
+  let inDoubt = [];
   try {
     for (const part of batches(entries)) deleted.push(...await deletePart(part));
+  } catch (error) {
+    inDoubt = error.entries ?? [];
+    throw error;
   } finally {
     // Also of the parts before one that failed.
     announce(keysOf(deleted).map((key) => ({ type: "delete", key, revision: Infinity })));
-    const restorable = deleted.filter((entry) => !isPaged(entry));
-    const done = `${counted(deleted.length, "key")} deleted.`;
-    const exception = restorable.length < deleted.length ? ` Undo restores only ${restorable.length.toLocaleString("en")} of them.` : "";
-    if (restorable.length) offerUndo(done + exception, undoOf(restorable));
+    const affected = [...deleted, ...inDoubt];
+    const restorable = affected.filter((entry) => !isPaged(entry));
+    const done = [
+      deleted.length && `${counted(deleted.length, "key")} deleted.`,
+      inDoubt.length && `${counted(inDoubt.length, deleted.length ? "more key" : "key")} may have been deleted.`,
+    ].filter(Boolean).join(" ");
+    const exception = restorable.length < affected.length ? ` Undo restores only ${restorable.length.toLocaleString("en")} of them.` : "";
+    if (restorable.length) offerUndo(done + exception, undoOf(restorable, inDoubt.length > 0), { stays: inDoubt.length > 0 });
     else if (deleted.length) tell(done);
   }
 }
@@ -135,19 +148,34 @@ async function mayLosePaged(entries) {
 }
 
 /** Deletes after a question, with undo where the entries can be kept, and else by `forGood`. Gives whether they are deleted. */
-async function deleteMany({ total, which, entries, forGood }) {
-  const count = counted(total, "key");
-  if (!(await mayDelete(total, { title: `Delete ${count}?`, text: `${which} ${outlook(total)}`, ok: `Delete ${count}` }))) return false;
+async function deleteMany({ total, which, entries, forGood, isRange }) {
+  const confirm = (number, text) => {
+    const count = counted(number, "key");
+    return mayDelete(number, { title: `Delete ${count}?`, text: `${text} ${outlook(number)}`, ok: `Delete ${count}` });
+  };
+  // The server deletes a range as it is then, so no number can be promised.
+  const confirmRange = (number, reason) =>
+    mayDelete(number, { title: "Delete all these keys?", text: `${which} ${reason} Keys that are added in the meantime are deleted too. ${NO_UNDO}`, ok: "Delete all" });
+  if (!(await (isRange && total > KEPT_KEYS_MAX ? confirmRange(total, `There are now ${counted(total, "key")}.`) : confirm(total, which)))) return false;
   const all = total <= KEPT_KEYS_MAX && await collect(entries);
   if (all) {
+    // Only the entries that were just read are deleted, so the second number is final.
+    if (all.length > total && !(await confirm(all.length, `${which} More keys have been added since they were counted.`))) return false;
     if (!(await mayLosePaged(all))) return false;
     await deleteWithUndo(all);
     return true;
   }
   const question = { title: "Delete without undo?", text: `These values are too large for the browser to keep for undo. ${NO_UNDO}`, ok: "Delete", danger: true };
-  if (all === null && !(await ask(question))) return false;
+  if (all === null && !(await (isRange ? confirmRange(total, "They are too many or too large for the browser to keep for undo.") : ask(question)))) return false;
+  let done = 0;
   try {
-    tell(`${counted(await forGood(), "key")} deleted.`);
+    await forGood((number) => {
+      done = number;
+      tell(`${done.toLocaleString("en")} deleted…`);
+    });
+    tell(`${counted(done, "key")} deleted.`);
+  } catch (error) {
+    throw done ? new Error(`${counted(done, "key")} deleted before an error. ${error.message}`, { cause: error }) : error;
   } finally {
     reloadAll();
   }
@@ -161,15 +189,18 @@ export async function deleteRange(prefix) {
   tell(total ? null : "There is nothing to delete.");
   if (!total) return false;
   const which = prefix ? `All keys that start with ${JSON.stringify(prefix)}.` : "All keys in this store.";
-  const forGood = () => api.deleteRange(prefix, (done) => tell(`${done.toLocaleString("en")} deleted…`));
-  return deleteMany({ total, which, entries: entriesBelow(prefix), forGood });
+  const forGood = (report) => api.deleteRange(prefix, report);
+  return deleteMany({ total, which, entries: entriesBelow(prefix), forGood, isRange: true });
 }
 
 /** Deletes these keys. */
 export function deleteKeys(keys) {
-  const forGood = async () => {
-    for (const part of batches(keys.map((key) => ({ key, json: deletion({ key }) })))) await api.batch(part.map(({ json }) => json));
-    return keys.length;
+  const forGood = async (report) => {
+    let done = 0;
+    for (const part of batches(keys.map((key) => ({ key, json: deletion({ key }) })))) {
+      await api.batch(part.map(({ json }) => json));
+      report(done += part.length);
+    }
   };
   return deleteMany({ total: keys.length, which: `${some(keys)}.`, entries: entriesOf(keys), forGood });
 }
@@ -180,7 +211,10 @@ export async function deleteKey(key, revision, head) {
   if (!(await mayDelete(1, { title: "Delete this key?", text }))) return false;
   const { value: entry } = await entriesOf([key]).next();
   if (entry && !head?.isPaged && !(await mayLosePaged([entry]))) return false;
-  await api.remove(key, revision);
+  await api.remove(key, revision).catch((error) => {
+    if (error instanceof api.OutcomeUnknown && entry && !isPaged(entry)) offerUndo("The key may have been deleted.", undoOf([entry], true), { stays: true });
+    throw error;
+  });
   announce([{ type: "delete", key, revision: Infinity }]);
   if (entry && !isPaged(entry)) offerUndo("Deleted.", undoOf([entry]));
   else tell("Deleted.");

@@ -15,6 +15,8 @@ export const open = (content, properties = {}) =>
 function Modal({ dialog: { content, properties, closed } }) {
   const frame = useRef();
   const close = (value) => {
+    // This returns the focus to where the user was typing.
+    frame.current?.close();
     dialogs.set(dialogs.value.filter((other) => other.closed !== closed));
     closed(value);
   };
@@ -28,19 +30,37 @@ export const Dialogs = () => useShared(dialogs).map((dialog) => html`<${Modal} k
 
 function Question({ title, text, ok, danger, word, field, choice, close }) {
   const [typed, type] = useState(field?.value ?? "");
+  const [wrong, complain] = useState(field?.wrong);
+  const isTouched = useRef(false);
   const isReady = word ? typed === word : !field || typed !== "" || field.optional;
   const submit = (event) => {
     event.preventDefault();
-    if (isReady) close(field ? typed : "ok");
+    if (!isReady) return;
+    if (field?.cancelsIfUntouched && !isTouched.current) {
+      close(null);
+      return;
+    }
+    try {
+      field?.check?.(typed);
+      close(field ? typed : "ok");
+    } catch (error) {
+      complain(error.message);
+    }
+  };
+  const input = (event) => {
+    isTouched.current = true;
+    type(event.target.value);
+    complain(null);
   };
   return html`<form onSubmit=${submit} id="ask">
     <h2 id="dialog-title">${title}</h2>
     ${text && html`<p class="quiet">${withBytes(text)}</p>`}
     ${word && html`<label for="answer">Type <strong>${word}</strong> to confirm</label>`}
     ${field && html`<label for="answer">${field.label}</label>`}
-    ${(word || field) && html`<input id="answer" value=${typed} onInput=${(event) => type(event.target.value)} autofocus autocomplete="off"
+    ${(word || field) && html`<input id="answer" value=${typed} onInput=${input} autofocus autocomplete="off"
       spellcheck=${false} maxlength=${field?.maxLength ?? 255} list=${field?.known && "known"} placeholder=${field?.placeholder} type=${field?.type ?? "text"} />`}
     ${field?.known && html`<datalist id="known">${field.known.map((value) => html`<option value=${value} />`)}</datalist>`}
+    ${wrong && html`<p class="bad" role="alert">${withBytes(wrong)}</p>`}
     <div class="actions">
       <button type="button" value="cancel" onClick=${() => close(null)}>Cancel</button>
       ${choice && html`<button type="button" value="choice" onClick=${() => close("choice")}>${choice}</button>`}
@@ -49,7 +69,8 @@ function Question({ title, text, ok, danger, word, field, choice, close }) {
   </form>`;
 }
 
-/** Asks a question; gives "ok", "choice", or null. With a `field` it gives what was typed. With a `word`, that has to be typed first. */
+/** Asks a question; gives "ok", "choice", or null. With a `field` it gives what was typed. With a `word`, that has to be typed first.
+ * The dialog stays open if the field's `check` throws. */
 export const ask = (question) => open(Question, question);
 
 /** More keys than this are deleted only after a word was typed. */
@@ -86,11 +107,12 @@ const undos = new Shared([]);
 
 const withdraw = (offer) => undos.set(undos.value.filter((other) => other !== offer));
 
-/** Says what was done, with a button that takes it back. Other messages do not displace it. */
-export function offerUndo(text, undo) {
-  const offer = { text, undo };
+/** Says what was done, with a button that takes it back. Other messages do not displace it.
+ * An offer that `stays` has no time limit, because the server may be away for longer. */
+export function offerUndo(text, undo, { stays = false } = {}) {
+  const offer = { text, undo, stays };
   undos.set([...undos.value, offer].slice(-UNDOS_MAX));
-  setTimeout(() => withdraw(offer), UNDO_MS);
+  if (!stays) setTimeout(() => withdraw(offer), UNDO_MS);
 }
 
 /** Takes an offer, by default the latest; gives whether there was one. One that fails is made again. */
@@ -98,7 +120,7 @@ export function takeUndo(offer = undos.value.at(-1)) {
   if (!offer) return false;
   withdraw(offer);
   attempt(() => offer.undo().catch((error) => {
-    offerUndo(offer.text, offer.undo);
+    offerUndo(offer.text, offer.undo, { stays: true });
     throw error;
   }));
   return true;
@@ -109,8 +131,9 @@ export function Messages() {
   return html`<div class="toasts" role="status">
     <p id="message" class=${said?.isBad && "bad"} hidden=${!said}><span>${said && withBytes(said.text)}</span>
       ${said?.isBad && html`<button type="button" class="plain" aria-label="Close" onClick=${() => message.set(null)}>✕</button>`}</p>
-    ${useShared(undos).map((offer) => html`<p class="undo" key=${offer} style=${{ "--lasts": `${UNDO_MS}ms` }}>${offer.text}
-      <button type="button" class="plain" title="Ctrl+Z" onClick=${() => takeUndo(offer)}>Undo</button></p>`)}
+    ${useShared(undos).map((offer) => html`<p class="undo" key=${offer} style=${{ "--lasts": `${offer.stays ? 0 : UNDO_MS}ms` }}>${offer.text}
+      <button type="button" class="plain" title="Ctrl+Z" onClick=${() => takeUndo(offer)}>Undo</button>
+      ${offer.stays && html`<button type="button" class="plain" aria-label="Close" onClick=${() => withdraw(offer)}>✕</button>`}</p>`)}
   </div>`;
 }
 

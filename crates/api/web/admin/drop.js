@@ -25,6 +25,13 @@ export function useDrop(take) {
   return { isOver, events: { onDragEnter: step(1), onDragLeave: step(-1), onDragOver: over, onDrop: drop } };
 }
 
+/** The media type under which a file is stored. JSON has no byte order mark, so such a file gets no type and keeps all its bytes. */
+export async function typeOfFile(file, fallback) {
+  const type = file.type || fallback;
+  const first = String.fromCharCode(...new Uint8Array(await file.slice(0, 3).arrayBuffer()));
+  return type === "application/json" && /^(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)/u.test(first) ? "" : type;
+}
+
 /** Lets the user choose files, and gives them. */
 export function choose({ multiple = false } = {}) {
   return new Promise((chosen) => {

@@ -35,7 +35,7 @@ export function Editor({ id, label, value, onInput, isJson, isStrict = isJson, h
     <div class="paper">
       <pre aria-hidden="true">${useMemo(() => colours(value, isJson, wrong), [value, isJson, wrong])}${"\n"}</pre>
       <textarea id=${id} ref=${area} aria-label=${label} aria-invalid=${Boolean(wrong)} value=${value} readOnly=${readOnly} spellcheck=${false}
-        autocomplete="off" autocapitalize="off" onInput=${(event) => onInput(event.target.value)}
+        autocomplete="off" autocapitalize="off" onInput=${(event) => onInput(event.target.value, event.target.selectionEnd)}
         onKeyDown=${(event) => { if (event.key === "Enter" && !event.ctrlKey && !event.metaKey && !event.shiftKey) indent(event); }} />
     </div>
     ${wrong && html`<button type="button" class="mistake" onClick=${show}>Line ${wrong.line}, column ${wrong.column}: ${wrong.message}</button>`}

@@ -2,25 +2,32 @@
 
 import * as api from "./api.js";
 import { pictureType, text } from "./bytes.js";
-import { readListed } from "./collections/field-ttls.js";
+import { readListed, readValueOrHead } from "./collections/field-ttls.js";
 import { kindOf, parseHead } from "./collections/heads.js";
+import { Draft, handedOver } from "./editing/draft.js";
 import { news } from "./feed.js";
 import { binaryFormat } from "./redis/value-types.js";
+import { Shared, useShared } from "./shared.js";
 import { editable } from "./text.js";
-import { useEffect, useRef, useState } from "./preact.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 
 /** Larger values are shown only when that is asked for. */
 const SHOWN_BYTES = 1 << 20;
+/** A larger JSON object is shown as a table if the server stores it as a paged hash. */
+const TABLE_BYTES = 32 << 10;
+/** How often a key is checked if the change feed does not cover it. */
+const POLL_MS = 2000;
+const NO_CHANGES = new Shared(null);
 
 /** An entry and its value, both of one state; null where the key is absent. */
 async function load(key, most, signal) {
   let about = await api.head(key, signal);
   for (let tries = 0; about && tries < 5; tries += 1) {
-    const found = await (kindOf(about.content_type) === "hash" ? readListed(key, signal) : api.read(key, { most, signal }));
+    const found = await (kindOf(about.content_type) ? readListed(key, signal) : readValueOrHead(key, { most, signal }));
     // A collection is not edited here, so it does not need the same revision twice. A busy queue would rarely have it.
-    const collection = kindOf(about.content_type) && found.bytes && parseHead(found.type, found.bytes);
-    if (collection) return { about, ...found, collection, forms: [] };
-    if (found.revision === about.revision || tries === 4) return withForms({ about, ...found });
+    const collection = found.bytes && parseHead(found.type, found.bytes);
+    if (collection) return { about: { ...about, content_type: found.type }, ...found, collection, forms: [] };
+    if (found.revision === about.revision || tries === 4) return withTable(withForms({ about, ...found }), signal);
     about = await api.head(key, signal);
   }
   return null;
@@ -43,37 +50,101 @@ function withForms(entry) {
   return { ...entry, text: found, form, forms, picture, format };
 }
 
-/** The value of a key, read again as it changes. `draft` is what was typed over it, or null. */
-export function useEntry(key) {
-  const [entry, show] = useState(null);
-  const [error, fail] = useState(null);
-  const [draft, type] = useState(null);
-  const state = useRef({});
-  Object.assign(state.current, { entry, draft });
-  const read = async (most = SHOWN_BYTES) => {
-    state.current.stop?.abort();
-    const stop = state.current.stop = new AbortController();
+/** Adds the form "Table" and the number of `fields` to a paged hash that a read returns as a JSON object. */
+async function withTable(entry, signal) {
+  if (entry.type !== "application/json" || entry.length <= TABLE_BYTES || entry.text?.startsWith("{") === false) return entry;
+  const page = await api.elementsPage(entry.about.key, { limit: 1 }, signal).catch((error) => {
+    if (error.status === 409) return null;
+    throw error;
+  });
+  return page?.type === "hash" ? { ...entry, fields: page.length, forms: ["Table", ...entry.forms] } : entry;
+}
+
+const draftOf = ({ about, form }) => (form ? new Draft({ text: form.shown, revision: about.revision, type: about.content_type, form }) : null);
+const isUnsaved = (draft) => Boolean(draft) && draft.state !== "unchanged";
+
+/** Calls `read` when the key may have changed. `state` has the `entry` and the `draft` that are shown. */
+function useChanges(key, isInFeed, state, read) {
+  useEffect(() => news.follow((changes) => {
+    const change = changes ? changes.findLast((one) => one.key === key) : {};
+    if (!change || (change.type === "put" && change.revision === state.entry?.about?.revision)) return;
+    if (!isUnsaved(state.draft) || change.revision === state.draft.base.revision) read();
+  }), []);
+  useEffect(() => {
+    if (isInFeed) return undefined;
+    const stop = new AbortController();
+    let timer;
+    const poll = async () => {
+      if (!document.hidden && !isUnsaved(state.draft)) {
+        const about = await api.head(key, stop.signal).catch(() => state.entry?.about);
+        if (!stop.signal.aborted && about?.revision !== state.entry?.about?.revision) await read();
+      }
+      if (!stop.signal.aborted) timer = setTimeout(poll, POLL_MS);
+    };
+    timer = setTimeout(poll, POLL_MS);
+    return () => {
+      stop.abort();
+      clearTimeout(timer);
+    };
+  }, [isInFeed]);
+}
+
+/** The value of a key, read again as it changes. `draft` has the text of its editor, and is null if the value can't be edited. */
+export function useEntry(key, isInFeed) {
+  const [, draw] = useState(0);
+  const state = useRef({ entry: null, error: null, draft: handedOver.get(key) ?? null, actions: 0, most: SHOWN_BYTES }).current;
+  const update = (changes) => {
+    Object.assign(state, changes);
+    draw((times) => times + 1);
+  };
+  const show = (entry) => {
+    const isBase = state.draft && !entry.collection && entry.about?.revision === state.draft.base.revision;
+    if (isBase) update({ entry, error: null });
+    // What somebody types stays: they are asked when they save.
+    else if (!isUnsaved(state.draft)) update({ entry, error: null, draft: draftOf(entry) });
+  };
+  const read = (most = state.most) => {
+    state.stop?.abort();
+    if (state.isClosed) return undefined;
+    const { signal } = state.stop = new AbortController();
+    // The editor must not close because a save has made its value large. A character takes up to three bytes.
+    state.most = 3 * state.draft?.text.length > most ? Infinity : most;
+    state.reading = load(key, state.most, signal).then((found) => {
+      if (!signal.aborted) show(found ?? { isGone: true });
+    }, (error) => {
+      if (signal.aborted) return;
+      if (error.status === 404) show({ isGone: true });
+      else update({ error });
+    });
+    return state.reading;
+  };
+  /** Runs an action that changes the key. It would make a draft's base obsolete, so the two exclude each other. */
+  const change = async (action) => {
+    if (isUnsaved(state.draft)) throw new Error("This key has an unsaved edit. Save or discard the edit first.");
+    update({ actions: state.actions + 1 });
     try {
-      const found = await load(key, most, stop.signal);
-      if (stop.signal.aborted) return;
-      fail(null);
-      show(found ?? { isGone: true });
-    } catch (problem) {
-      if (problem.name !== "AbortError" && !stop.signal.aborted) fail(problem);
+      await action();
+    } finally {
+      // The feed's report of this change may replace the first read.
+      Promise.resolve(read()).then(() => state.reading).then(() => update({ actions: state.actions - 1 }));
     }
   };
-  useEffect(() => {
-    read();
-    const unfollow = news.follow((changes) => {
-      const { entry: shown, draft: typed } = state.current;
-      const change = changes ? changes.findLast((one) => one.key === key) : {};
-      // What somebody types stays: they are asked when they save.
-      if (change && typed === null && (!shown?.about || change.revision !== shown.about.revision || change.type !== "put")) read();
-    });
+
+  const { entry, error, draft } = state;
+  useShared(draft?.changes ?? NO_CHANGES);
+  useChanges(key, isInFeed, state, read);
+  useLayoutEffect(() => { if (!isUnsaved(draft) || !entry) read(); }, [isUnsaved(draft)]);
+  useLayoutEffect(() => {
+    handedOver.delete(key);
     return () => {
-      unfollow();
-      state.current.stop.abort();
+      state.isClosed = true;
+      state.stop?.abort();
     };
   }, []);
-  return { entry, error, draft, type, read };
+  const type = (typed, caret) => {
+    // The text was typed over the draft that is drawn, even if a read has just replaced that draft.
+    update({ draft });
+    draft.edit(typed, caret);
+  };
+  return { entry, error, draft, isUnsaved: isUnsaved(draft), isLocked: state.actions > 0, type, read, change };
 }

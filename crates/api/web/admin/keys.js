@@ -15,6 +15,7 @@ import { go, link, ORDERS } from "./place.js";
 import { DatabaseSelect } from "./redis/database-select.js";
 import { databaseOf, prefixOf } from "./redis/databases.js";
 import { ESCAPED_NAME_CHARS_MAX, escapeName, withBytes } from "./redis/escapes.js";
+import { MIXED } from "./redis/mixed-separators.js";
 import { useSeparator } from "./redis/separator.js";
 import { useShared } from "./shared.js";
 import { chooseFiles, chooseImport, storeFiles } from "./transfer/files.js";
@@ -115,12 +116,13 @@ function Search({ search, disabled }) {
 function Path({ prefix, delimiter }) {
   const root = prefixOf(databaseOf(prefix));
   const folder = prefix.slice(root.length);
-  const parts = delimiter ? folder.split(delimiter) : [folder];
-  const crumbs = parts.map((part, at) => {
-    const isLast = at === parts.length - 1;
-    if (isLast && !part) return null;
-    const to = root + parts.slice(0, at + 1).join(delimiter) + (isLast ? "" : delimiter);
-    return html`<a href=${link({ prefix: to })}>${visible(part || delimiter)}${isLast && "…"}</a>`;
+  // Each part is followed by its separator.
+  const pieces = delimiter === MIXED ? folder.split(/([/:])/u) : delimiter ? folder.split(delimiter).flatMap((part) => [delimiter, part]).slice(1) : [folder];
+  const crumbs = pieces.map((part, at) => {
+    const isLast = at === pieces.length - 1;
+    if (at % 2 || (isLast && !part)) return null;
+    const to = root + pieces.slice(0, at + 2).join("");
+    return html`<a href=${link({ prefix: to })}>${visible(part || pieces[at + 1])}${isLast && "…"}</a>`;
   });
   return html`<nav id="path" aria-label="Folder"><a href=${link({ prefix: root })}>All keys</a>${crumbs}</nav>`;
 }
@@ -146,7 +148,8 @@ function Tools({ place, model }) {
     <${Search} search=${place.search} disabled=${Boolean(model.roots)} />
     <select id="delimiter" aria-label="Folder separator" title="The character that groups keys into folders" value=${place.delimiter ?? "/"}
         onChange=${(event) => go({ delimiter: event.target.value })}>
-      <option value="/">Group by slash</option><option value=":">Group by colon</option><option value="">No grouping</option>
+      <option value="/">Group by slash</option><option value=":">Group by colon</option><option value=${MIXED}>Group by both</option>
+      <option value="">No grouping</option>
     </select>
     <select id="order" aria-label="Order" title="Order" value=${place.order} onChange=${(event) => go({ order: event.target.value }, { replace: true })}>
       ${Object.entries(ORDERS).map(([order, name]) => html`<option value=${order}>${name}</option>`)}
@@ -201,7 +204,7 @@ export function Keys({ place: requested, rights }) {
       ${!isEmpty && html`<p id="size-note">A key's size excludes its name. A folder's size includes key names.</p>`}
       ${isEmpty && html`<${Nothing} prefix=${place.prefix} needsToken=${rights.token_required} />`}
     </section>
-    ${place.key !== null && html`<${Value} key=${place.key} name=${place.key} />`}
+    ${place.key !== null && html`<${Value} key=${place.key} name=${place.key} isInFeed=${hasFeed && !model.roots && place.key.startsWith(place.prefix)} />`}
     ${place.view === "new" && html`<${NewKey} prefix=${writableWithin(place.prefix) ?? place.prefix} />`}
   </main>`;
 }

@@ -4,6 +4,7 @@
 import { readableWithin } from "./access.js";
 import * as api from "./api.js";
 import { databaseOf, onlyDatabaseZero, spansDatabases } from "./redis/databases.js";
+import { folderOf, MIXED, mixedFolders, mixedKeys } from "./redis/mixed-separators.js";
 import { parseSearch } from "./redis/patterns.js";
 
 /** Folders that are read at once, and for how long: between two of them there may be many keys. */
@@ -87,7 +88,9 @@ export class ListModel {
 
   /** Reads a page with one of the API's listing functions. */
   async #read(list, range) {
-    const page = await list(range, this.#stop.signal);
+    const read = (part) => list(part, this.#stop.signal);
+    const combine = list === api.folders ? mixedFolders : mixedKeys;
+    const page = await (range.delimiter === MIXED ? combine(read, range, this.#byName) : read(range));
     return this.isDatabaseZero ? onlyDatabaseZero(page, Boolean(range.reverse)) : page;
   }
 
@@ -123,7 +126,7 @@ export class ListModel {
       do {
         const range = { ...this.#range, prefix: this.start, limit: FOLDERS, cursor: this.nextFolder };
         const page = await this.#read(api.folders, range);
-        this.folders.push(...page.prefixes);
+        this.folders.push(...page.prefixes.filter((name) => !find(this.folders, name, nameOfFolder, this.#byName).found));
         this.nextFolder = page.next_cursor ?? null;
         this.#draw();
       } while (this.nextFolder !== null && this.folders.length < wanted && performance.now() - began < FOLDERS_MS);
@@ -181,16 +184,21 @@ export class ListModel {
     const { isPattern, contains, matches } = this.query;
     if (this.next === "" && !isPattern) {
       const page = await this.#read(api.previews, { ...this.#range, prefix: this.start, limit: SEARCH_KEYS });
-      this.entries = page.results;
+      this.entries = [...this.#unlisted(page.results), ...this.entries];
       this.#draw();
     }
-    const known = new Set(this.entries.map(nameOfEntry));
     const [began, wanted] = [performance.now(), this.entries.length + SEARCH_KEYS];
     do {
       const page = await this.#read(api.previews, { ...this.#range, prefix: isPattern ? this.start : this.prefix, delimiter: null, contains, cursor: this.next });
-      this.#add({ ...page, results: page.results.filter(({ key }) => !known.has(key) && matches(key.slice(this.prefix.length))) });
+      this.#add({ ...page, results: this.#unlisted(page.results).filter(({ key }) => matches(key.slice(this.prefix.length))) });
       this.#draw();
     } while (this.next !== null && this.entries.length < wanted && performance.now() - began < SEARCH_MS);
+  }
+
+  /** Omits the entries that an earlier page or a change has brought. */
+  #unlisted(entries) {
+    const known = new Set(this.entries.map(nameOfEntry));
+    return entries.filter(({ key }) => !known.has(key));
   }
 
   /** Takes changes in. */
@@ -204,7 +212,7 @@ export class ListModel {
       if (folder === null || this.search) this.#applyToKey(change);
       if (folder === null) continue;
       if (change.type !== "put") shrunk.add(folder);
-      else if (!this.search) this.#insert(this.folders, folder, nameOfFolder, this.nextFolder, folder);
+      else this.#insert(this.folders, folder, nameOfFolder, this.nextFolder, folder);
     }
     this.#reorder();
     this.#draw();
@@ -212,6 +220,7 @@ export class ListModel {
   }
 
   #folderOf(key) {
+    if (this.delimiter === MIXED) return key.startsWith(this.start) ? folderOf(key, this.start) : null;
     const at = this.delimiter ? key.indexOf(this.delimiter, this.start.length) : -1;
     const end = at + this.delimiter.length;
     return at < 0 || end === key.length || !key.startsWith(this.start) ? null : key.slice(0, end);
@@ -232,6 +241,11 @@ export class ListModel {
     else if (!change.key.startsWith(this.prefix)) return;
     else if (isSorted) this.entries.unshift(change);
     else if (isByName) this.#insert(this.entries, change.key, nameOfEntry, this.next, change);
+    else if (this.#isFound(change.key)) this.entries.push(change);
+  }
+
+  #isFound(key) {
+    return key.includes(this.query.contains) && this.query.matches(key.slice(this.prefix.length));
   }
 
   /** Adds what belongs between the lines that are read; the rest comes with its page. */

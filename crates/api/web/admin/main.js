@@ -3,7 +3,7 @@
 // place.js has the address, api.js the calls, access.js the rights, feed.js what changes; keys.js is the page with the list
 // (list-model.js, list.js, rows.js) and the value (value.js, editor.js). transfer/ has import and export.
 
-import { access, accessError, has, home, loadAccess, writableWithin } from "./access.js";
+import { access, accessError, has, home, includes, loadAccess, writableWithin } from "./access.js";
 import { Account } from "./account.js";
 import * as api from "./api.js";
 import { Dialogs, Messages, open, takeUndo } from "./dialogs.js";
@@ -145,10 +145,16 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
+// A token must not see what only an earlier one could read. Any other token keeps the page, so that an edit outlasts an expired token.
+let earlierGrants = [];
+access.follow(({ grants }) => {
+  if (includes(earlierGrants)) earlierGrants = grants;
+  else api.startOver();
+});
 // A token for one folder opens that folder.
 access.follow(() => {
   const { prefix, view: shown, key } = place.value;
-  if (!prefix && home() && ["keys", "new"].includes(shown)) go({ prefix: home(), view: shown, key }, { replace: true });
+  if (includes(earlierGrants) && !prefix && home() && ["keys", "new"].includes(shown)) go({ prefix: home(), view: shown, key }, { replace: true });
 });
 api.currentToken.follow(loadAccess);
 api.reachable.follow((isBack) => { if (isBack && !access.value) loadAccess(); });

@@ -1,6 +1,7 @@
 // The place in the data browser, as the part of the address behind "#": each folder, search and key has a link of its own.
 
 import { databaseOf } from "./redis/databases.js";
+import { MIXED } from "./redis/mixed-separators.js";
 import { Shared } from "./shared.js";
 
 /** The delimiter is null unless the user has chosen one. Redis databases 1 to 15 are prefixes, so only database 0 needs a flag. */
@@ -34,38 +35,52 @@ export function link(changes) {
 /** The whole URL of a key, with its folder beside it where `mayOpen` allows that one. */
 export function urlOf(key, mayOpen) {
   const { prefix } = place.value;
-  const delimiter = place.value.delimiter ?? /[/:]/u.exec(key)?.[0];
+  const delimiter = [null, MIXED].includes(place.value.delimiter) ? /[/:]/u.exec(key)?.[0] : place.value.delimiter;
   const end = delimiter ? key.slice(0, -1).lastIndexOf(delimiter) : -1;
   const folder = end < 0 ? "" : key.slice(0, end + delimiter.length);
   return new URL(link({ prefix: mayOpen(folder) ? folder : prefix, key }), location.href).href;
 }
 
-/** Goes there; `replace` leaves no step to go back to. */
-export function go(changes, { replace = false } = {}) {
-  const to = link(changes);
-  if (to === location.hash || (to === "#" && !location.hash)) return;
-  if (replace && !leaving.ask) {
-    history.replaceState(null, "", to);
-    place.set(read(to));
-  } else location.hash = to;
-}
-
 /** Asks whether what is not saved may be lost; set by the form that holds it. */
 export const leaving = { ask: null };
 
+const mustAsk = (to) => leaving.ask && (to.key !== place.value.key || to.view !== place.value.view);
+
+/** The entries of the history are numbered, so that a step can be taken back without replacing one of them. */
+let currentStep = history.state?.step ?? history.length;
+let shownStep = currentStep;
+history.replaceState({ step: currentStep }, "");
+
+/** Goes there; `replace` leaves no step to go back to. Without `asks`, the caller has taken care of what is not saved. */
+export function go(changes, { replace = false, asks = true } = {}) {
+  const to = link(changes);
+  if (to === location.hash || (to === "#" && !location.hash)) return;
+  if (asks && (!replace || mustAsk(read(to)))) {
+    location.hash = to;
+    return;
+  }
+  if (replace) history.replaceState({ step: currentStep }, "", to);
+  else history.pushState({ step: currentStep += 1 }, "", to);
+  shownStep = currentStep;
+  place.set(read(to));
+}
+
 let asking = false;
 addEventListener("hashchange", async () => {
-  const to = location.hash;
+  currentStep = history.state?.step ?? currentStep + 1;
+  history.replaceState({ step: currentStep }, "");
   if (asking) return;
-  if (leaving.ask) {
+  if (mustAsk(read(location.hash))) {
     asking = true;
-    history.replaceState(null, "", link(place.value));
     const leaves = await leaving.ask();
     asking = false;
-    if (!leaves) return;
-    leaving.ask = null;
-    history.replaceState(null, "", to);
+    if (!leaves) {
+      if (shownStep === currentStep) history.replaceState(history.state, "", link({ view: place.value.view }));
+      else history.go(shownStep - currentStep);
+      return;
+    }
   }
-  place.set(read(to));
+  shownStep = currentStep;
+  place.set(read(location.hash));
 });
 addEventListener("beforeunload", (event) => { if (leaving.ask) event.preventDefault(); });

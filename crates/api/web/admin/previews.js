@@ -5,6 +5,7 @@
 
 import * as api from "./api.js";
 import { fromBase64, pictureType } from "./bytes.js";
+import { readListed } from "./collections/field-ttls.js";
 import { kindOf, previewOfHead } from "./collections/heads.js";
 import { binaryFormat } from "./redis/value-types.js";
 import { useEffect, useMemo, useState } from "./preact.js";
@@ -85,7 +86,7 @@ function fromPage({ size, preview, encoding, content_type: type }) {
 export function usePreview(entry) {
   const known = useMemo(() => fromPage(entry), [entry]);
   const loaded = useLoaded(!known && `${entry.revision} ${entry.key}`, async () => {
-    const { length, bytes } = await api.beginning(entry.key);
+    const { length, bytes } = await (kindOf(entry.content_type) ? readListed(entry.key) : api.beginning(entry.key));
     return described(length, bytes, entry.content_type);
   });
   return known ?? loaded ?? {};

@@ -2,12 +2,13 @@
 
 import { useCount } from "./counts.js";
 import { attempt } from "./dialogs.js";
+import { formatShortTtl } from "./editing/durations.js";
 import { Icon } from "./icons.js";
 import { link } from "./place.js";
 import { usePreview, useThumbnail } from "./previews.js";
 import { escapeName, withBytes } from "./redis/escapes.js";
 import { typeLabel } from "./redis/value-types.js";
-import { exact, keyCount, shortAgo, shortDuration, size, timeLeft, visible } from "./words.js";
+import { exact, keyCount, shortAgo, size, timeLeft, visible } from "./words.js";
 import { html } from "./preact.js";
 
 /** Long names, such as those of sessions, often differ only in their last characters, so those stay visible. */
@@ -80,7 +81,7 @@ export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select 
     <span role="cell" class="type" title=${type?.hint}>${type?.name}</span>
     <span role="cell" class="preview">${text ? withBytes(text) : label && html`<em>${label}</em>`}${summary && html`<span class="summary">${summary}</span>`}</span>
     <span role="cell" class="size">${length !== undefined && size(length)}</span>
-    <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && shortDuration(timeLeft(expires))}</span>
+    <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && formatShortTtl(timeLeft(expires))}</span>
     <span role="cell" class="updated" title=${exact(updated)}>${shortAgo(updated)}</span>
   <//>`;
 }

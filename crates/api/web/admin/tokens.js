@@ -4,8 +4,9 @@ import { Grants } from "./account.js";
 import * as api from "./api.js";
 import { copy } from "./clipboard.js";
 import { ask, attempt, open, tell } from "./dialogs.js";
-import { html, useEffect, useState } from "./preact.js";
-import { ago, exact, shortDuration, timeLeft } from "./words.js";
+import { formatShortTtl } from "./editing/durations.js";
+import { html, useEffect, useRef, useState } from "./preact.js";
+import { ago, exact, timeLeft } from "./words.js";
 
 const RIGHTS = [["read", "read keys and values"], ["write", "write and delete keys"], ["metrics", "read the metrics"], ["admin", "manage tokens and the cluster"], ["reserve", "keep writing on a nearly full disk"]];
 const DAY = 86_400;
@@ -17,12 +18,17 @@ const GrantFields = ({ at }) => html`
   <label for=${`token-prefixes-${at}`}>Limit to these key prefixes (one per line)</label>
   <textarea id=${`token-prefixes-${at}`} name=${`prefixes-${at}`} rows="2" placeholder="all keys" spellcheck=${false} />`;
 
-function Form({ close }) {
+const MAY_EXIST = "The server did not respond, so the token may or may not have been created. If it is in the list, revoke it and create it again.";
+
+function Form({ close, reload }) {
+  const isSending = useRef(false);
   const [places, setPlaces] = useState([0]);
   const [wrong, complain] = useState("");
   const submit = async (event) => {
     event.preventDefault();
-    const form = new FormData(event.target);
+    if (isSending.current) return;
+    const element = event.target;
+    const form = new FormData(element);
     const number = (name) => Number(form.get(name)) || undefined;
     const grants = places.map((at) => ({ rights: form.getAll(`rights-${at}`), prefixes: form.get(`prefixes-${at}`).split("\n").filter(Boolean) }));
     const wanted = {
@@ -31,8 +37,23 @@ function Form({ close }) {
       ttl: number("ttl"),
       requests_per_second: number("rate"),
     };
-    if (wanted.grants.length === 0) complain("Choose at least one permission.");
-    else await api.createToken(wanted).then(close, (error) => complain(error.message));
+    if (wanted.grants.length === 0) {
+      complain("Choose at least one permission.");
+      return;
+    }
+    isSending.current = true;
+    try {
+      const made = await api.createToken(wanted);
+      close(null);
+      // This is the only chance to see the token, even if the form was closed in the meantime.
+      open(Made, { made });
+    } catch (error) {
+      const text = error instanceof api.OutcomeUnknown ? MAY_EXIST : error.message;
+      if (element.isConnected) complain(text);
+      else tell(text, true);
+    }
+    isSending.current = false;
+    reload();
   };
   return html`<form onSubmit=${submit} id="new-token">
     <h2 id="dialog-title">New token</h2>
@@ -61,7 +82,7 @@ const Token = ({ token, revoke }) => html`<tr>
   <th scope="row">${token.name}</th>
   <td><${Grants} grants=${token.grants} />${token.requests_per_second && html`<span class="quiet">${token.requests_per_second} requests/s</span>`}</td>
   <td data-label="Created" title=${exact(token.created_at)}>${ago(token.created_at)}</td>
-  <td data-label="Expires" title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${shortDuration(timeLeft(token.expires_at))}` : "never"}</td>
+  <td data-label="Expires" title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${formatShortTtl(timeLeft(token.expires_at))}` : "never"}</td>
   <td><button type="button" class="danger" aria-label=${`Revoke ${token.name}`} onClick=${revoke}>Revoke</button></td>
 </tr>`;
 
@@ -75,18 +96,13 @@ export const NoTokens = () => html`<main class="table">
 export function Tokens() {
   const [tokens, show] = useState(null);
   const [wrong, complain] = useState("");
-  const load = () => api.tokens().then(show, (error) => complain(error.message));
+  const load = () => api.tokens().then((found) => { show(found); complain(""); }, (error) => complain(error.message));
   useEffect(() => { load(); }, []);
-  const create = async () => {
-    const made = await open(Form);
-    if (!made) return;
-    load();
-    await open(Made, { made });
-  };
+  const create = () => open(Form, { reload: load });
   const revoke = async (name) => {
     const text = "Requests with this token will be rejected. Its open streams will close, and its signed URLs will stop working.";
     if (!(await ask({ title: `Revoke ${name}?`, text, ok: "Revoke", danger: true }))) return;
-    if (await attempt(() => api.revokeToken(name))) tell(`${name} was revoked.`);
+    await attempt(() => api.revokeToken(name).then(() => tell(`${name} was revoked.`)));
     load();
   };
   return html`<main class="table">

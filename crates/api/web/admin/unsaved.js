@@ -2,16 +2,26 @@
 
 import { ask } from "./dialogs.js";
 import { leaving } from "./place.js";
-import { useEffect } from "./preact.js";
+import { useLayoutEffect } from "./preact.js";
 
 const QUESTION = { title: "Leave without saving?", text: "Your changes will be lost.", ok: "Leave", danger: true };
 
-export function useUnsaved(isUnsaved) {
-  useEffect(() => {
-    leaving.ask = isUnsaved ? async () => (await ask(QUESTION)) !== null : null;
+const UNCONFIRMED = { ...QUESTION, text: "The server has not confirmed your last save, so your changes may be lost." };
+
+export function useUnsaved(isUnsaved, draft) {
+  useLayoutEffect(() => {
+    const question = () => (["saving", "unconfirmed"].includes(draft.state) ? UNCONFIRMED : QUESTION);
+    leaving.ask = isUnsaved ? async () => (await ask(question())) !== null : null;
     return () => { leaving.ask = null; };
-  }, [isUnsaved]);
+  }, [isUnsaved, draft]);
 }
 
-/** What was typed is saved, or not wanted any more. */
-export const forgetUnsaved = () => { leaving.ask = null; };
+/** What a form says about its draft. */
+export const DRAFT_STATES = { edited: "Not saved yet", saving: "Saving…", unconfirmed: "The last save may or may not have been applied. Save again to make sure." };
+
+/** The handler of a form's keys, which saves on Ctrl+S and Ctrl+Enter. */
+export const onSaveKeys = (save) => (event) => {
+  if (!(event.ctrlKey || event.metaKey) || !["s", "S", "Enter"].includes(event.key)) return;
+  event.preventDefault();
+  save();
+};

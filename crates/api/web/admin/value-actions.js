@@ -10,11 +10,11 @@ import { KINDS, kindOf, parseHead, whyPaged } from "./collections/heads.js";
 import { COLLECTION_SNIPPETS } from "./collections/snippets.js";
 import { deleteKey } from "./deletion.js";
 import { ask, attempt, tell } from "./dialogs.js";
-import { choose } from "./drop.js";
+import { choose, typeOfFile } from "./drop.js";
 import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { Menu } from "./menu.js";
-import { go, urlOf } from "./place.js";
+import { go, place, urlOf } from "./place.js";
 import { ESCAPED_NAME_CHARS_MAX, escapeName, unescapeName } from "./redis/escapes.js";
 import { SNIPPETS } from "./snippets.js";
 import { size } from "./words.js";
@@ -66,7 +66,7 @@ const stale = (error) => {
 export async function replace(key, about, file) {
   rejectCollection(about?.content_type, WHY_NO_FILE);
   if (!file || !(await ask({ title: `Replace this value with ${file.name}?`, text: `${key} will be set to the contents of the file (${size(file.size)}).`, ok: "Replace" }))) return;
-  const options = { type: file.type || about?.content_type, revision: about?.revision ?? 0, ttl: about && "keep" };
+  const options = { type: await typeOfFile(file, about?.content_type), revision: about?.revision ?? 0, ttl: about && "keep" };
   announce([{ type: "put", ...await api.write(key, file, options).catch(stale) }]);
   tell("Replaced.");
 }
@@ -83,38 +83,46 @@ async function changeType(key, about) {
 }
 
 /** Stores the value under another name, and removes the old one in the same step unless it is to stay. */
-async function rename(key, { about, collection }, { keepsOld }) {
+async function rename(key, { collection }, { keepsOld, taken }) {
   rejectPaged(collection, keepsOld);
-  const field = { label: "New name", value: escapeName(key), maxLength: ESCAPED_NAME_CHARS_MAX };
+  const field = { label: "New name", value: escapeName(taken ?? key), wrong: taken && `The key ${JSON.stringify(taken)} already exists.`, maxLength: ESCAPED_NAME_CHARS_MAX };
   const typed = await ask({ title: keepsOld ? "Duplicate this key" : "Rename this key", field, ok: keepsOld ? "Duplicate" : "Rename" });
-  if (typed === null || typed === field.value) return;
+  if (typed === null || typed === escapeName(key)) return;
   const name = unescapeName(typed);
   if (name === key) return;
+  const about = await api.head(key);
   const { bytes, revision, type } = await readStored(key);
   // The key may have changed while the dialog was open.
   rejectPaged(parseHead(type, bytes), keepsOld);
-  if (kindOf(type) !== kindOf(about.content_type)) stale({ status: 412 });
+  if (!about || (keepsOld ? kindOf(type) !== kindOf(about.content_type) : revision !== about.revision)) stale({ status: 412 });
   const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, expires_at: about.expires_at, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);
-  await api.batch(items.map((item) => JSON.stringify(item))).catch((error) => {
-    if (error.status === 412) throw new Error(`The key ${JSON.stringify(name)} already exists, or the original key has just changed.`);
-    throw error;
-  });
-  announce([{ type: "put", ...await api.head(name) }, !keepsOld && { type: "delete", key, revision: Infinity }].filter(Boolean));
-  go({ key: name });
+  try {
+    await api.batch(items.map((item) => JSON.stringify(item)));
+  } catch (error) {
+    if (error.status !== 412 || !(await api.head(name))) stale(error);
+    await rename(key, {}, { keepsOld, taken: name });
+    return;
+  }
+  // The key is renamed even if this read fails.
+  const renamed = await api.head(name).catch(() => null);
+  announce([renamed && { type: "put", ...renamed }, !keepsOld && { type: "delete", key, revision: Infinity }].filter(Boolean));
+  if (place.value.key === key) go({ key: name });
 }
 
 async function remove(key, { about, collection }) {
-  if (await deleteKey(key, about.revision, collection).catch(stale)) go({ key: null });
+  if (await deleteKey(key, about.revision, collection).catch(stale) && place.value.key === key) go({ key: null });
 }
 
-export function KeyActions({ name, entry }) {
+export function KeyActions({ name, entry, change }) {
   const canWrite = may("write", name);
   const about = entry?.about;
   const doing = (action) => () => attempt(action);
+  const changing = (action) => doing(() => change(action));
   const replaceByFile = async () => {
     rejectCollection(about.content_type, WHY_NO_FILE);
-    await replace(name, about, (await choose())[0]);
+    const [file] = await choose();
+    if (file) await change(() => replace(name, about, file));
   };
   if (!about) return null;
   const snippets = entry.collection ? COLLECTION_SNIPPETS : SNIPPETS;
@@ -128,12 +136,12 @@ export function KeyActions({ name, entry }) {
       { name: "Copy a link", id: "copy-link", action: doing(() => copy(urlOf(name, (folder) => may("read", folder)), "Link")) },
       ...Object.keys(snippets).map((language) => (
         { name: `Copy as ${language}`, id: `copy-${language.toLowerCase()}`, action: doing(() => copySnippet(language, name, snippets)) })),
-      has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: doing(() => rename(name, entry, { keepsOld: true })) },
+      has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: changing(() => rename(name, entry, { keepsOld: true })) },
       ...canWrite ? [
         { name: "Replace with a file…", id: "replace", action: doing(replaceByFile) },
-        { name: "Change the type…", id: "change-type", action: doing(() => changeType(name, about)) },
-        { name: "Rename…", id: "rename", action: doing(() => rename(name, entry, { keepsOld: false })) },
-        { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: doing(() => remove(name, entry)) },
+        { name: "Change the type…", id: "change-type", action: changing(() => changeType(name, about)) },
+        { name: "Rename…", id: "rename", action: changing(() => rename(name, entry, { keepsOld: false })) },
+        { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: changing(() => remove(name, entry)) },
       ] : [],
     ]} />`;
 }

@@ -26,7 +26,7 @@ export function ago(time) {
 }
 
 /** "3 min", for a column of a table. */
-export function shortDuration(seconds) {
+function shortDuration(seconds) {
   const [count, unit] = largest(seconds);
   return `${count} ${SHORT[unit]}`;
 }

@@ -100,9 +100,7 @@ export function parseAppendLine(line) {
  */
 export async function importLines(key, appends) {
   for (const append of appends) {
-    // The browser may resend a request by itself if a connection closes.
-    const idempotencyKey = crypto.getRandomValues(new Uint32Array(4)).join("-");
-    await api.appendElements(key, itemOf(append), idempotencyKey).catch((error) => {
+    await api.appendElements(key, itemOf(append)).catch((error) => {
       throw new Error(`${append.place}: ${error.message} The collection ${JSON.stringify(key)} may be incomplete.`, { cause: error });
     });
   }

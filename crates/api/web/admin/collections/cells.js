@@ -1,7 +1,8 @@
 // @ts-check
 // Shows the strings of a collection's element. Binary bytes become readable, and long strings are truncated.
 
-import { counted, duration, exact, timeLeft, visible } from "../words.js";
+import { formatTtl } from "../editing/durations.js";
+import { counted, exact, timeLeft, visible } from "../words.js";
 import { html, useState } from "../preact.js";
 
 const TRUNCATED_CHARS = 120;
@@ -57,5 +58,5 @@ export function Deadline({ millis }) {
 
   const time = new Date(Number(millis)).toISOString();
   const seconds = timeLeft(time);
-  return html`<time datetime=${time} title=${exact(time)}>${seconds > 0 ? `in ${duration(seconds)}` : "expired"}</time>`;
+  return html`<time datetime=${time} title=${exact(time)}>${seconds > 0 ? `in ${formatTtl(seconds)}` : "expired"}</time>`;
 }

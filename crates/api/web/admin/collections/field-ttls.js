@@ -25,15 +25,31 @@ export async function readListed(key, signal) {
 }
 
 /**
- * Returns the same as `readListed`, but uses a listing only if the value may have field TTLs.
+ * Like `api.read`, but also returns the head of a collection, whose raw read the server may refuse.
+ * @param {string} key
+ * @param {{most?: number, signal?: AbortSignal}} [options]
+ * @returns {Promise<Value>}
+ */
+export async function readValueOrHead(key, options = {}) {
+  try {
+    const found = await api.read(key, options);
+    if (found.bytes || !kindOf(found.type)) return found;
+  } catch (error) {
+    if (!(error instanceof api.Refused && error.status === 409)) throw error;
+  }
+  return readListed(key, options.signal);
+}
+
+/**
+ * Returns the same as `readListed`, but uses a listing only if the value may be a collection.
  * @param {string} key
  * @returns {Promise<Value>}
  */
 export async function readStored(key) {
-  const found = await api.read(key);
-  if (found.type !== "application/json") return found;
+  const before = await api.head(key);
+  if (!before || kindOf(before.content_type)) return readListed(key);
 
-  const about = await api.head(key);
-  const isDocument = about?.revision === found.revision && !kindOf(about.content_type);
-  return isDocument ? found : readListed(key);
+  const found = await readValueOrHead(key);
+  const mayHaveFieldTtls = found.type === "application/json" && found.revision !== before.revision;
+  return mayHaveFieldTtls ? readListed(key) : found;
 }

@@ -3,14 +3,23 @@
 
 import * as api from "../api.js";
 import { ask } from "../dialogs.js";
-import { html, useEffect, useRef, useState } from "../preact.js";
+import { html, useEffect, useRef } from "../preact.js";
 import { withBytes } from "../redis/escapes.js";
 import { formatReply, parseCommand } from "../redis/syntax.js";
+import { Shared, useShared } from "../shared.js";
 import { Panel } from "./parts.js";
 
 /** @typedef {{database: number, line: string, output: string}} Exchange */
+/** @typedef {{exchanges: Exchange[], database: number, isBusy: boolean, line: string}} Session */
 
 const EXCHANGES_KEPT = 50;
+const NO_RESPONSE = "The server did not respond. Check whether the command ran before you repeat it.";
+
+/** The session outlasts the component, so that it survives a visit to another page. */
+const session = new Shared({ exchanges: [], database: 0, isBusy: false, line: "" });
+
+/** @type {(changes: Partial<Session>) => void} */
+const update = (changes) => session.set({ ...session.value, ...changes });
 
 /**
  * Returns whether the command may run. A flush in a script is only noticed if the line contains its name.
@@ -32,42 +41,39 @@ async function confirmFlush([name, ...rest], database) {
  * Returns the text to show.
  * @param {string} line
  * @param {number} database
- * @param {(database: number) => void} select
  * @returns {Promise<string>}
  */
-async function execute(line, database, select) {
+async function execute(line, database) {
   const command = parseCommand(line);
   if (!(await confirmFlush(command, database))) return "(canceled)";
   // Each HTTP request starts in database 0.
   const isSelect = command[0].toUpperCase() === "SELECT";
   const reply = (await api.redisPipeline(database && !isSelect ? [["SELECT", database], command] : [command])).at(-1);
-  if (isSelect && reply.result === "OK") select(Number(command[1]));
+  if (isSelect && reply.result === "OK") update({ database: Number(command[1]) });
   return formatReply("error" in reply ? reply : reply.result);
 }
 
 /** @returns {unknown} */
 export function Console() {
-  const [exchanges, show] = useState(/** @type {Exchange[]} */ ([]));
-  const [database, select] = useState(0);
-  const [isBusy, setBusy] = useState(false);
+  /** @type {Session} */
+  const { exchanges, database, isBusy, line: typed } = useShared(session);
   const input = useRef(/** @type {HTMLInputElement | null} */ (null));
   const log = useRef(/** @type {HTMLElement | null} */ (null));
   const stepsBack = useRef(0);
+  const unsentLine = useRef("");
   useEffect(() => { log.current?.scrollTo(0, log.current.scrollHeight); }, [exchanges]);
 
   const submit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     const field = input.current;
     const line = field?.value.trim();
-    if (!field || !line || isBusy) return;
-    field.value = "";
+    if (!field || !line || session.value.isBusy) return;
     stepsBack.current = 0;
-    const showOutput = (/** @type {string} */ output) => show([...exchanges, { database, line, output }].slice(-EXCHANGES_KEPT));
+    const showOutput = (/** @type {string} */ output) => update({ exchanges: [...exchanges, { database, line, output }].slice(-EXCHANGES_KEPT) });
     showOutput("…");
-    setBusy(true);
-    showOutput(await execute(line, database, select).catch((error) =>
-      `(error) ${error instanceof api.Unreachable ? "The server did not respond. Check whether the command ran before you repeat it." : error.message}`));
-    setBusy(false);
+    update({ isBusy: true, line: "" });
+    showOutput(await execute(line, database).catch((error) => `(error) ${error instanceof api.OutcomeUnknown ? NO_RESPONSE : error.message}`));
+    update({ isBusy: false });
     // The confirmation dialog does not return the focus.
     if (document.activeElement === document.body) field.focus({ preventScroll: true });
   };
@@ -75,8 +81,9 @@ export function Console() {
     const steps = stepsBack.current + ({ ArrowUp: 1, ArrowDown: -1 }[event.key] ?? 0);
     if (!input.current || steps === stepsBack.current || steps < 0 || steps > exchanges.length) return;
     event.preventDefault();
+    if (stepsBack.current === 0) unsentLine.current = input.current.value;
     stepsBack.current = steps;
-    input.current.value = exchanges[exchanges.length - steps]?.line ?? "";
+    update({ line: exchanges[exchanges.length - steps]?.line ?? unsentLine.current });
   };
   return html`<${Panel} id="console" title="Redis console" aside="SELECT changes the database, and ↑ recalls a command.">
     <div class="transcript" role="log" aria-label="Replies" tabindex="0" ref=${log} hidden=${!exchanges.length}>${exchanges.map((exchange) => html`
@@ -84,7 +91,8 @@ export function Console() {
       <pre class=${exchange.output.startsWith("(error)") ? "failed" : ""}>${withBytes(exchange.output)}</pre>`)}</div>
     <form onSubmit=${submit}>
       <code>${`db${database}>`}</code>
-      <input id="command" ref=${input} aria-label="Redis command" placeholder="INFO keyspace" autocomplete="off" autocapitalize="off" spellcheck=${false} onKeyDown=${recall} />
+      <input id="command" ref=${input} aria-label="Redis command" placeholder="INFO keyspace" autocomplete="off" autocapitalize="off" spellcheck=${false}
+        value=${typed} onInput=${() => update({ line: input.current?.value ?? "" })} onKeyDown=${recall} />
       <button id="run" class="filled" disabled=${isBusy}>Run</button>
     </form>
   <//>`;

@@ -4,13 +4,13 @@
 import * as api from "../api.js";
 import { parseHead } from "../collections/heads.js";
 import { link } from "../place.js";
-import { html } from "../preact.js";
+import { html, useRef } from "../preact.js";
 import { escapeName } from "../redis/escapes.js";
 import { visible } from "../words.js";
 import { useJobQueues } from "./job-queues.js";
 import { Panel, Table, compact, keyLink, typeName } from "./parts.js";
 import { usePoll } from "./poll.js";
-import { ROWS, placeInType } from "./usage.js";
+import { ROWS, placeInType, useLatestCollections } from "./usage.js";
 
 /** @import { JobQueue } from "./job-queues.js" */
 /** @import { RankedKey } from "./usage.js" */
@@ -44,10 +44,14 @@ async function readLengths(keys, readings = []) {
 function useCollectionRows(collections) {
   // Hashes are not polled, because reading the key of a hash returns all its fields.
   const keys = collections.filter(({ type }) => type !== "hash").map(({ key }) => key);
-  const { value: readings = [], error } = usePoll((/** @type {Reading[] | undefined} */ earlier) => readLengths(keys, earlier), [JSON.stringify(keys)]);
+  // A new collection must not restart the readings of the others.
+  const polled = useRef(keys);
+  polled.current = keys;
+  const { value: readings = [], error } = usePoll((/** @type {Reading[] | undefined} */ earlier) => readLengths(polled.current, earlier), [keys.length > 0]);
 
-  const [first, last] = [readings.at(0), readings.at(-1)];
+  const last = readings.at(-1);
   const perMinute = (/** @type {string} */ key) => {
+    const first = readings.find(({ lengths }) => lengths.has(key));
     if (!first || !last?.lengths.has(key) || first === last) return undefined;
     return Math.round(((last.lengths.get(key) ?? 0) - (first.lengths.get(key) ?? 0)) / (last.minute - first.minute)) || 0;
   };
@@ -96,11 +100,12 @@ function growth(perMinute) {
 }
 
 /**
- * @param {{folder: string, longest: RankedKey[], active?: RankedKey[], scope: unknown, isScanning: boolean}} properties
+ * @param {{folder: string, longest: RankedKey[], active?: RankedKey[], scope: unknown, isScanning: boolean, isScanned: boolean}} properties
  * @returns {unknown}
  */
-export function Queues({ folder, longest, active = [], scope, isScanning }) {
-  const watched = [...longest, ...active.filter(({ key }) => !longest.some((other) => other.key === key))];
+export function Queues({ folder, longest, active = [], scope, isScanning, isScanned }) {
+  const found = [...longest, ...active, ...useLatestCollections(folder, isScanned)];
+  const watched = found.filter(({ key }, at) => found.findIndex((other) => other.key === key) === at);
   const collections = useCollectionRows(watched);
   const jobs = useJobQueues(folder);
 

@@ -38,7 +38,7 @@ export function Space() {
       ${usage.keys > 0 && html`<p class="note">Sizes include key names and are measured before compression. The size on disk also includes the log and reserved space.</p>`}
     <//>
     <div class="panels">
-      <${Queues} folder=${prefix} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} />
+      <${Queues} folder=${prefix} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} isScanned=${!usage.has_more} />
       <${Panel} id="largest" title="Largest keys" aside=${scope}>
         <${Table} columns=${{ Key: "subject", Type: "optional", Size: "figure" }} empty=${empty}
           rows=${usage.largest.map(({ key, type, bytes }) => [keyLink(key), typeName(type), size(bytes)])} />

@@ -14,6 +14,10 @@ import { useEffect, useState } from "../preact.js";
 export const ROWS = 10;
 /** A scan pauses after this many keys, so that opening the page does not add much load to a large store. */
 const KEYS_UNASKED = 1_000_000;
+/** A search for new collections follows a pause of this many times the duration of the previous search, so that it adds little load. */
+const PAUSE_PER_COST = 50;
+const PAUSE_MS_MIN = 3000;
+const PAUSE_MS_MAX = 300_000;
 /** @type {Usage} */
 const EMPTY = { keys: 0, bytes: 0, keys_without_ttl: 0, folders: [], largest: [], longest: [], has_more: true };
 
@@ -56,6 +60,39 @@ function addPage(usage, page) {
     longest: firstOfEachType([...usage.longest, ...page.longest].sort((one, other) => (other.length ?? 0) - (one.length ?? 0))),
     active: firstOfEachType([...usage.active ?? [], ...page.active ?? []].sort((one, other) => (other.updated_at ?? "").localeCompare(one.updated_at ?? ""))),
   };
+}
+
+/**
+ * Repeats a scan in the background, and returns the collections that the latest one found.
+ * @param {string} prefix
+ * @param {boolean} isEnabled
+ * @returns {RankedKey[]}
+ */
+export function useLatestCollections(prefix, isEnabled) {
+  const [collections, show] = useState(/** @type {RankedKey[]} */ ([]));
+  useEffect(() => {
+    if (!isEnabled) return undefined;
+    const stop = new AbortController();
+    const scan = async () => {
+      let usage = EMPTY;
+      while (usage.has_more && usage.keys < KEYS_UNASKED) usage = addPage(usage, await api.usagePage({ prefix, cursor: usage.next_cursor }, stop.signal));
+      if (!stop.signal.aborted) show([...usage.longest, ...usage.active ?? []]);
+    };
+    const repeat = async () => {
+      const began = performance.now();
+      // The next scan replaces one that fails.
+      if (!document.hidden) await scan().catch(() => {});
+      const pause = Math.min(PAUSE_MS_MAX, Math.max(PAUSE_MS_MIN, PAUSE_PER_COST * (performance.now() - began)));
+      if (!stop.signal.aborted) timer = setTimeout(repeat, pause);
+    };
+    let timer = setTimeout(repeat, PAUSE_MS_MIN);
+    return () => {
+      stop.abort();
+      clearTimeout(timer);
+      show([]);
+    };
+  }, [prefix, isEnabled]);
+  return collections;
 }
 
 /**

@@ -6,6 +6,7 @@ import * as api from "../api.js";
 import { news } from "../feed.js";
 import { useEffect, useState } from "../preact.js";
 import { databaseOf, onlyDatabaseZero, prefixOf } from "./databases.js";
+import { MIXED } from "./mixed-separators.js";
 
 /** @import { KeyPage } from "./databases.js" */
 /** @typedef {{prefix: string, delimiter: string | null, isDatabaseZero: boolean}} Place */
@@ -13,14 +14,14 @@ import { databaseOf, onlyDatabaseZero, prefixOf } from "./databases.js";
 const SAMPLE_ROWS = 1000;
 
 /**
- * Lists the folder with each separator, and returns the one that leaves fewer rows for the other one to group. A listing skips the
+ * Lists the folder with each separator, and returns the one that comes first in the names, or `MIXED` if both do. A listing skips the
  * contents of folders, so it sees more of the store than a sample of the first keys would. Returns null if no key has a separator.
  * @param {Place} place
  * @param {AbortSignal} signal
  * @returns {Promise<string | null>}
  */
 async function detect({ prefix, isDatabaseZero }, signal) {
-  const [colons, slashes] = await Promise.all([["/", ":"], [":", "/"]].map(async ([delimiter, other]) => {
+  const samples = await Promise.all(["/", ":"].map(async (delimiter) => {
     /** @type {string[]} */
     const names = [];
     // Only a page that ends inside another database needs a second request.
@@ -31,9 +32,11 @@ async function detect({ prefix, isDatabaseZero }, signal) {
       names.push(...page.prefixes ?? [], ...page.results.map(({ key }) => key));
       cursor = page.next_cursor === whole.next_cursor ? null : page.next_cursor;
     }
-    return names.filter((name) => name.includes(other, prefix.length)).length;
+    return names;
   }));
-  return colons > slashes ? ":" : slashes ? "/" : null;
+
+  const separators = new Set(samples.flat().flatMap((name) => /[/:]/u.exec(name.slice(prefix.length))?.[0] ?? []));
+  return separators.size > 1 ? MIXED : [...separators].at(0) ?? null;
 }
 
 /**

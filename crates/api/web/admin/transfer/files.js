@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { ask, tell } from "../dialogs.js";
-import { choose } from "../drop.js";
+import { choose, typeOfFile } from "../drop.js";
 import { announce } from "../feed.js";
 import { size, some } from "../words.js";
 
@@ -30,13 +30,27 @@ export async function storeFiles(files, prefix) {
   });
   if (choice === "choice") await importFile(first, prefix);
   if (choice !== "ok") return;
-  for (const file of files) {
+  const existing = [];
+  const failures = [];
+  let stored = 0;
+  for (const [at, file] of files.entries()) {
     const key = prefix + file.name;
-    const entry = await api.write(key, file, { type: file.type, revision: 0 }).catch((error) => {
-      throw error.status === 412 ? new Error(`The key ${key} already exists. To replace its value, open it and drop the file there.`) : error;
-    });
-    announce([{ type: "put", ...entry }]);
+    try {
+      announce([{ type: "put", ...await api.write(key, file, { type: await typeOfFile(file), revision: 0 }) }]);
+      stored += 1;
+    } catch (error) {
+      if (error.status === 412) existing.push(key);
+      else failures.push(`${file.name}: ${error.message}`);
+      if (error instanceof api.OutcomeUnknown) {
+        const rest = files.slice(at + 1).map(({ name }) => name);
+        if (rest.length) failures.push(`The upload stopped before ${some(rest)}.`);
+        break;
+      }
+    }
   }
+  if (existing.length === 1) failures.unshift(`The key ${existing[0]} already exists. To replace its value, open it and drop the file there.`);
+  if (existing.length > 1) failures.unshift(`The keys ${some(existing)} already exist. To replace a value, open its key and drop the file there.`);
+  if (failures.length) throw new Error([...stored ? [`${stored} of ${files.length} files stored.`] : [], ...failures].join(" "));
   tell(files.length === 1 ? "Stored." : `${files.length} files stored.`);
 }
 

@@ -209,6 +209,14 @@ impl Chromium {
         );
     }
 
+    /// Types into the element that has the focus.
+    pub(crate) fn press(&self, keys: &str) {
+        let path = format!("/session/{}/element/active", self.session);
+        let focused = self.call("GET", &path, &Value::Null);
+        let element = focused[ELEMENT].as_str().expect("an element");
+        self.send_command(&format!("element/{element}/value"), &json!({ "text": keys }));
+    }
+
     /// Replaces the contents of a field by pasting.
     #[track_caller]
     pub(crate) fn paste_into(&self, selector: &str, text: &str) {

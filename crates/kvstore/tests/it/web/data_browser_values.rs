@@ -11,7 +11,7 @@ use crate::{
     },
     web::data_browser::{
         assert_no_errors_or_external_requests, click_row, drop_file, open, row_link, transfer,
-        wait_for,
+        wait_for, wait_for_two_hours,
     },
 };
 
@@ -68,7 +68,7 @@ fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
     browser.type_into("#ttl", "2 hours");
     browser.click("#save");
     wait_for_value(&browser, "{\n  \"born\": 1815.0,\n  \"big\": 12345678901234567890\n}");
-    wait_for(&browser, "expires in 1 hour");
+    wait_for_two_hours(&browser);
 
     // The syntax error stays visible until it is fixed.
     browser.paste_into("#text", "{\n  \"born\": 1.10,\n  \"big\" 2\n}");
@@ -83,7 +83,7 @@ fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
         r#"{"born": 1.10, "big": 12345678901234567891}"#,
         "the document must stay on one line and keep its exact digits"
     );
-    wait_for(&browser, "expires in 1 hour");
+    wait_for_two_hours(&browser);
 
     browser.paste_into("#text", "[1]");
     // Another client writes the key before the user saves.

@@ -14,7 +14,7 @@ use crate::{
 
 pub(super) const ROOT_TOKEN: &str = "s3cret";
 
-fn log_in(browser: &Browser, token: &str) {
+pub(super) fn log_in(browser: &Browser, token: &str) {
     browser.paste_into("#token", token);
     browser.click("#login button");
 }
@@ -27,6 +27,10 @@ pub(super) fn open_as(
     grants: &serde_json::Value,
 ) {
     browser.open_tab(&format!("{}/kv-store/admin/", server.url));
+    log_in(browser, &create_token(browser, name, grants));
+}
+
+fn create_token(browser: &Browser, name: &str, grants: &serde_json::Value) -> String {
     let request = json!({
         "method": "POST", "headers": { "Authorization": format!("Bearer {ROOT_TOKEN}"), "Content-Type": "application/json" },
         "body": json!({ "name": name, "grants": grants }).to_string(),
@@ -35,7 +39,7 @@ pub(super) fn open_as(
         "return fetch('../v1/tokens/', {request}).then((answer) => answer.json()).then(({{ token \
          }}) => token)"
     ));
-    log_in(browser, token.as_str().expect("a token"));
+    token.as_str().expect("a token").to_owned()
 }
 
 /// Returns the IDs of the visible controls that modify data.
@@ -170,4 +174,36 @@ fn copied_link_opens_the_keys_folder_and_copied_code_reads_the_key() {
     );
     drop(browser);
     server.stop();
+}
+
+#[test]
+fn data_of_a_revoked_token_is_gone_after_a_login_with_fewer_permissions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    for (key, value) in [("team/a", "confidential"), ("hr/b", "permitted")] {
+        expect_exit(&server.client(&["put", key, value, "--token", ROOT_TOKEN], b""), 0);
+    }
+    let browser = Browser::start();
+    let grants = |prefix| json!([{ "rights": ["read", "write"], "prefixes": [prefix] }]);
+    let replace_token = |revoked: &str, name: &str, prefix| {
+        let token = create_token(&browser, name, &grants(prefix));
+        let authorization = format!("Authorization: Bearer {ROOT_TOKEN}\r\n");
+        server.http(&format!("DELETE /kv-store/v1/tokens/{revoked}/"), &authorization, "");
+        log_in(&browser, &token);
+    };
+    open_as(&browser, &server, "first", &grants("team/"));
+    click_row(&browser, "a");
+
+    // A token with the same permissions continues the edit.
+    browser.type_into("#text", "still confidential");
+    replace_token("first", "second", "team/");
+    wait_for(&browser, "second");
+    browser.click("#save");
+    wait_for(&browser, "version 2");
+    browser.wait("the end of the save", "!document.querySelector('#save')");
+
+    replace_token("second", "third", "hr/");
+    wait_for(&browser, "permitted");
+    let page = browser.run("return document.body.innerHTML + location.hash").to_string();
+    assert!(!page.contains("confidential") && !page.contains("team"), "{page}");
 }

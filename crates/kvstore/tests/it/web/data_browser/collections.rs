@@ -169,3 +169,45 @@ fn export_and_import_keep_long_redis_names() {
     confirm_import(&browser, "2 entries");
     assert_eq!(RespClient::connect(&target).query("KEYS *"), format!("[{list} {string}]"));
 }
+
+#[test]
+fn large_hash_is_a_table_that_follows_its_writes() {
+    let (server, _dir) = crate::support::resp_client::start(&[]);
+    let mut redis = RespClient::connect(&server);
+    // Only the JSON form of the second hash is too large to be loaded without a request.
+    let hashes = [("medium", 20), ("large", 600)];
+    for (key, value_bytes) in hashes {
+        let value = "v".repeat(value_bytes);
+        let fields: String = (0..2_000).map(|number| format!(" f{number} {value}")).collect();
+        redis.query(&format!("HSET {key}{fields}"));
+    }
+    let browser = Browser::start();
+    open(&browser, &server);
+
+    for (key, _) in hashes {
+        click_row(&browser, key);
+        wait_for(&browser, "1–100 of 2,000");
+        redis.query(&format!("HSET {key} added 1"));
+        wait_for(&browser, "1–100 of 2,001");
+        wait_for(&browser, "2,001 fields");
+    }
+}
+
+#[test]
+fn large_value_stays_open_when_it_changes() {
+    let (server, _dir) = crate::support::resp_client::start(&[]);
+    let put = |first: &str| {
+        let value = format!("{first}{}", "x".repeat(1 << 20));
+        import_items(&server, &[json!({ "key": "large", "value": value })]);
+    };
+    put("a");
+    let browser = Browser::start();
+    open(&browser, &server);
+    click_row(&browser, "large");
+    wait_for(&browser, "The value is large.");
+    browser.click("#value .empty button");
+    browser.wait("the value", "document.getElementById('text')?.value[0] === 'a'");
+
+    put("b");
+    browser.wait("the new value", "document.getElementById('text')?.value[0] === 'b'");
+}

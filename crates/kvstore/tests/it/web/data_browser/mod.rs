@@ -3,15 +3,21 @@
 
 mod access;
 mod collections;
+mod drafts;
 mod export_changes;
 mod field_ttls;
+mod freshness;
 mod job_queues;
 mod list;
+mod lost_responses;
+mod network;
 mod overview;
 mod redis_data;
 mod sizes;
 pub(crate) mod transfer;
+mod ttls;
 mod undo;
+mod uploads;
 
 use std::{
     io::{self, BufRead, BufReader, Write as _},
@@ -49,6 +55,13 @@ pub(crate) fn click_row(browser: &Browser, name: &str) {
 #[track_caller]
 pub(crate) fn wait_for(browser: &Browser, text: &str) {
     browser.wait(text, &format!("document.body.innerText.includes({text:?})"));
+}
+
+/// Waits until the open key shows what is left of a TTL of two hours.
+#[track_caller]
+pub(crate) fn wait_for_two_hours(browser: &Browser) {
+    let ttl = r"/expires in (2 hours|1 hour 5\d minutes)/";
+    browser.wait("a TTL of two hours", &format!("{ttl}.test(document.body.innerText)"));
 }
 
 /// Asserts that all requests went to this server, and that the console has no errors other than

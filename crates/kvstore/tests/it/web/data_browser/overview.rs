@@ -221,3 +221,24 @@ fn limited_token_sees_its_own_keys_and_the_missing_permissions() {
     drop(browser);
     server.stop();
 }
+
+#[test]
+fn console_keeps_its_database_history_and_line_during_a_visit_to_the_keys() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    let browser = open_overview(&server);
+    submit(&browser, "SELECT 2");
+    wait_for_reply(&browser, "OK");
+    browser.type_into("#command", "SET a 1");
+
+    browser.click("#keys-link");
+    wait_for(&browser, "No keys here yet");
+    browser.click("#overview-link");
+    wait_in(&browser, ".transcript", "SELECT 2");
+
+    // These are WebDriver's codes for the arrow keys that lead up and down.
+    browser.click("#command");
+    browser.press("\u{e013}\u{e015}");
+    browser.click("#run");
+    eventually("the command runs in database 2", || keys(&server) == "db2:a\n");
+}

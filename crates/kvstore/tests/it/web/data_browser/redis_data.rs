@@ -93,8 +93,8 @@ fn separator_follows_the_data_and_search_accepts_patterns() {
     let (mut wire, browser) = (RespClient::connect(&server), Browser::start());
     open(&browser, &server);
     wait_for(&browser, "No keys here yet");
-    wire.query("MSET user:1:name a user:1:mail b user:2:name c superuser:1 d a/b e");
-    wait_for_rows(&browser, &["superuser:", "user:", "a/b"]);
+    wire.query("MSET user:1:name a user:1:mail b user:2:name c superuser:1 d a:b/c e");
+    wait_for_rows(&browser, &["a:", "superuser:", "user:"]);
     wait_for_field(&browser, "delimiter", ":");
 
     browser.paste_into("#search", "user:*");
@@ -111,11 +111,11 @@ fn separator_follows_the_data_and_search_accepts_patterns() {
     wire.query("DEL user:1:mail");
     wait_for_rows(&browser, &["user:", "superuser:1", "user:1:name", "user:2:name"]);
 
-    // The page infers the folder separator from the key names. It must choose `/` here, although
-    // the timestamps after the slashes contain colons.
+    // The page infers the folder separator from the key names. The colons in the timestamps must not
+    // split the folder `logs/`.
     wire.query("FLUSHALL; MSET logs/10:00 a logs/11:00 b user:1 c");
     browser.open_tab(&format!("{}/kv-store/admin/#o=newest", server.url));
-    wait_for_rows(&browser, &["logs/", "user:1"]);
+    wait_for_rows(&browser, &["logs/", "user:"]);
     browser.click("#delimiter option[value='']");
     wait_for_rows(&browser, &["user:1", "logs/11:00", "logs/10:00"]);
     wire.query("PUBLISH chat hello; SET z 1; PUBLISH chat again");
@@ -234,4 +234,21 @@ fn document_written_over_http_is_not_labeled_as_a_hash() {
 
     drop(browser);
     server.stop();
+}
+
+#[test]
+fn both_separators_group_keys_across_pages() {
+    let (server, _dir) = start(&[]);
+    // Each large folder fills several pages of the listing for the other separator.
+    let large = (0..450).flat_map(|number| [format!("b:{number}/x"), format!("d/{number}:x")]);
+    import(&server, large.chain(["a", "c", "c:", "e:1", "f"].map(str::to_owned)));
+    let browser = Browser::start();
+    open(&browser, &server);
+    wait_for_rows(&browser, &["b:", "d/", "e:", "a", "c", "c:", "f"]);
+
+    browser.click("#order [value=reverse]");
+    wait_for_rows(&browser, &["e:", "d/", "b:", "f", "c:", "c", "a"]);
+
+    import(&server, ["g/1", "h:1"].map(str::to_owned));
+    wait_for_rows(&browser, &["h:", "g/", "e:", "d/", "b:", "f", "c:", "c", "a"]);
 }

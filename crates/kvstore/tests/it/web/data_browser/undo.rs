@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{
     assert_no_errors_or_external_requests, click_row, import, import_items, keys, open, row_link,
-    wait_for,
+    wait_for, wait_for_two_hours,
 };
 use crate::support::{
     chromium::Browser,
@@ -16,7 +16,7 @@ use crate::support::{
 pub(super) const HOLD_TIMERS: &str = "window.held = []; const { setTimeout: later } = window;
     window.setTimeout = (call, ms) => (ms === 10_000 ? window.held.push(call) : later(call, ms))";
 
-fn delete_folder(browser: &Browser) {
+pub(super) fn delete_folder(browser: &Browser) {
     browser.click("#list-menu summary");
     browser.click("#delete-range");
 }
@@ -67,7 +67,7 @@ fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
     let delete_key = || {
         click_row(&browser, "bytes");
         wait_for(&browser, "image/png");
-        wait_for(&browser, "expires in 1 hour");
+        wait_for_two_hours(&browser);
         browser.click("#key-menu summary");
         browser.click("#delete");
         browser.click("#ask-ok");
