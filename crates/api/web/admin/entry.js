@@ -109,14 +109,13 @@ export function useEntry(key, isInFeed) {
     const { signal } = state.stop = new AbortController();
     // The editor must not close because a save has made its value large. A character takes up to three bytes.
     state.most = 3 * state.draft?.text.length > most ? Infinity : most;
-    state.reading = load(key, state.most, signal).then((found) => {
+    return load(key, state.most, signal).then((found) => {
       if (!signal.aborted) show(found ?? { isGone: true });
     }, (error) => {
       if (signal.aborted) return;
       if (error.status === 404) show({ isGone: true });
       else update({ error });
     });
-    return state.reading;
   };
   /** Runs an action that changes the key. It would make a draft's base obsolete, so the two exclude each other. */
   const change = async (action) => {
@@ -125,8 +124,8 @@ export function useEntry(key, isInFeed) {
     try {
       await action();
     } finally {
-      // The feed's report of this change may replace the first read.
-      Promise.resolve(read()).then(() => state.reading).then(() => update({ actions: state.actions - 1 }));
+      update({ actions: state.actions - 1 });
+      read();
     }
   };
 
@@ -141,10 +140,11 @@ export function useEntry(key, isInFeed) {
       state.stop?.abort();
     };
   }, []);
+  const rebase = (from, to) => state.draft?.rebase(from, to);
   const type = (typed, caret) => {
     // The text was typed over the draft that is drawn, even if a read has just replaced that draft.
     update({ draft });
     draft.edit(typed, caret);
   };
-  return { entry, error, draft, isUnsaved: isUnsaved(draft), isLocked: state.actions > 0, type, read, change };
+  return { entry, error, draft, isUnsaved: isUnsaved(draft), isLocked: state.actions > 0, type, read, change, rebase };
 }

@@ -102,7 +102,11 @@ export function Tokens() {
   const revoke = async (name) => {
     const text = "Requests with this token will be rejected. Its open streams will close, and its signed URLs will stop working.";
     if (!(await ask({ title: `Revoke ${name}?`, text, ok: "Revoke", danger: true }))) return;
-    await attempt(() => api.revokeToken(name).then(() => tell(`${name} was revoked.`)));
+    await attempt(async () => {
+      // The browser may resend a request by itself if a connection closes, and the token is then gone already.
+      await api.revokeToken(name).catch((error) => { if (error.status !== 404) throw error; });
+      tell(`${name} was revoked.`);
+    });
     load();
   };
   return html`<main class="table">

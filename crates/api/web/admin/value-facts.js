@@ -14,7 +14,7 @@ import { html, useEffect, useState } from "./preact.js";
 /** The type is named from the start of the value, as it is in the list. */
 const TYPE_BYTES = 200;
 
-async function changeExpiry({ about }) {
+async function changeExpiry({ about }, rebase) {
   const current = about.expires_at ? formatTtl(timeLeft(about.expires_at)) : "";
   const parse = (text) => (text.trim() ? parseTtl(text) : null);
   const typed = await ask({
@@ -26,6 +26,8 @@ async function changeExpiry({ about }) {
   if (typed === null) return;
   const ttl = parse(typed);
   const { value: _, ...changed } = await api.expire(about.key, ttl?.seconds ?? null);
+  // If no other write came in between, text that was typed during the request does not conflict with this change.
+  if (changed.version === about.version + 1 && changed.created_at === about.created_at) rebase(about.revision, changed.revision);
   announce([{ type: "put", ...changed }]);
   tell(ttl ? `The key expires in ${ttl.words}.` : "The key never expires.");
 }
@@ -53,7 +55,7 @@ function sizeScope(collection) {
 }
 
 /** While something is unsaved the time to live stays: a change would be one of somebody else to what is typed. */
-export function Facts({ entry, isUnsaved, change }) {
+export function Facts({ entry, isUnsaved, rebase }) {
   const { about, collection } = entry;
   const length = collection?.bytes ?? entry.length;
   const hash = entry.fields ? { kind: "hash", length: entry.fields } : null;
@@ -72,7 +74,7 @@ export function Facts({ entry, isUnsaved, change }) {
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>
     <span title=${about.expires_at ? exact(about.expires_at) : null}>${canWrite && !isUnsaved
-      ? html`<button type="button" class="plain" id="expiry" onClick=${() => attempt(() => change(() => changeExpiry(entry)))}>${expiry}</button>`
+      ? html`<button type="button" class="plain" id="expiry" onClick=${() => attempt(() => changeExpiry(entry, rebase))}>${expiry}</button>`
       : expiry}</span>
   </p>`;
 }

@@ -34,7 +34,7 @@ function Forms({ forms, chosen, choose }) {
 }
 
 export function Value({ name, isInFeed }) {
-  const { entry, error, draft, isUnsaved, isLocked, type, read, change } = useEntry(name, isInFeed);
+  const { entry, error, draft, isUnsaved, isLocked, type, read, change, rebase } = useEntry(name, isInFeed);
   const [chosen, choose] = useState(null);
   const canWrite = may("write", name);
   const drop = useDrop((file) => attempt(() => change(() => replace(name, entry?.about, file))));
@@ -69,7 +69,7 @@ export function Value({ name, isInFeed }) {
     ${!error && entry === null && !draft && html`<p class="empty quiet">Loading…</p>`}
     ${entry?.isGone && html`<p class="empty">This key no longer exists.</p>`}
     ${entry?.about && html`
-      <${Facts} entry=${entry} isUnsaved=${isUnsaved} change=${change} />
+      <${Facts} entry=${entry} isUnsaved=${isUnsaved} rebase=${rebase} />
       ${entry.collection && html`<${Elements} key=${entry.collection.kind} name=${name} revision=${entry.revision} hasFieldTtls=${entry.collection.hasFieldTtls} />`}
       <div class="modes" hidden=${Boolean(entry.collection)}>
         <${Forms} forms=${entry.forms} chosen=${form} choose=${choose} />
@@ -90,6 +90,7 @@ export function Value({ name, isInFeed }) {
       <${Editor} id="text" label="Value" value=${draft?.text ?? entry.text} isJson=${edited?.document} isStrict=${edited?.isStrict} hasBytes=${edited?.hasBytes}
         readOnly=${!draft || !canWrite || isLocked} onInput=${type} />
       ${edited?.hasBytes && html`<p class="quiet">Escapes such as <code>\\xff</code> stand for binary bytes. Saving keeps them.</p>`}
+      ${isLocked && html`<p class="quiet" id="locked">You can edit the value again when this action has ended.</p>`}
       ${!draft && html`<p class="quiet">This text can't be edited here because it has mixed line endings.</p>`}
       ${isUnsaved && html`<div class="actions saving">
         <span class="quiet" id="draft-state">${DRAFT_STATES[draft.state]}</span>

@@ -1,6 +1,6 @@
 // @ts-check
 // A draft is the text in an editor, together with the revision on which that text is based. Only typing and discarding change the text,
-// and only the draft's own save changes the revision. So no response can remove an edit, or hide another client's write from a save.
+// and only this page's own writes change the revision. So no response can remove an edit, or hide another client's write from a save.
 
 import * as api from "../api.js";
 import { askAboutConflict } from "../conflict.js";
@@ -60,6 +60,15 @@ export class Draft {
     this.#text = text;
     this.#caret = caret;
     this.changes.publish(null);
+  }
+
+  /**
+   * Takes note of a write that left the value as it was, such as a change of its TTL.
+   * @param {number} from
+   * @param {number} to
+   */
+  rebase(from, to) {
+    if (this.#base?.revision === from) this.#base = { ...this.#base, revision: to };
   }
 
   discard() {

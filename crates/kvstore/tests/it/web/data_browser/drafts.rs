@@ -109,7 +109,7 @@ fn edit_that_begins_while_another_write_is_being_read_gets_a_conflict() {
     network.hold("^GET.*raw=true");
     put(&server, "note", "theirs");
     // The list reads the value too, for its preview.
-    browser.wait("both reads", "network.held.length === 2");
+    browser.wait("both reads", "network.held.length >= 2");
     browser.press(" mine");
     network.restore();
     browser.wait("the preview", "document.querySelector('.key .preview').innerText === 'theirs'");
@@ -162,6 +162,26 @@ fn double_click_on_save_or_create_writes_once() {
     browser.type_into("#key", "new");
     click_twice();
     assert_eq!(network.count("^PUT"), 2);
+}
+
+#[test]
+fn edit_that_begins_while_the_expiry_is_set_is_saved_without_a_conflict() {
+    let (server, _dir) = start(&[]);
+    let browser = edit_note(&server);
+    let network = Network::intercept(&browser);
+
+    network.hold("^(PATCH|GET.*raw=true)");
+    browser.click("#expiry");
+    browser.type_into("#answer", "7 days");
+    browser.click("#ask-ok");
+    network.wait_until_held();
+    browser.type_into("#text", "edited");
+    network.restore();
+    wait_for(&browser, "The key expires in 7 days.");
+
+    browser.press(SAVE);
+    wait_for(&browser, "version 3");
+    assert_eq!(get(&server, "note"), "edited");
 }
 
 #[test]
