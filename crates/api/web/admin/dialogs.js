@@ -3,7 +3,7 @@
 import { login, Unreachable } from "./api.js";
 import { withBytes } from "./redis/escapes.js";
 import { Shared, useShared } from "./shared.js";
-import { html, useEffect, useRef, useState } from "./preact.js";
+import { html, useLayoutEffect, useRef, useState } from "./preact.js";
 
 const dialogs = new Shared([]);
 const message = new Shared(null);
@@ -20,7 +20,7 @@ function Modal({ dialog: { content, properties, closed } }) {
     dialogs.set(dialogs.value.filter((other) => other.closed !== closed));
     closed(value);
   };
-  useEffect(() => frame.current.showModal(), []);
+  useLayoutEffect(() => frame.current.showModal(), []);
   return html`<dialog ref=${frame} class=${properties.width} aria-labelledby="dialog-title" onClose=${() => close(null)}>
     <${content} ...${properties} close=${close} />
   </dialog>`;
