@@ -74,7 +74,7 @@ pub(super) struct ExportCommand {
     /// Only the first 1,000 field names in the export get a column. The `kv:value` column holds
     /// values that are not JSON objects. A JSON object is also written to `kv:value` in full if one
     /// of its fields has no column or exceeds Excel's limit of 32,767 characters per cell. An
-    /// object that is reimported from columns keeps its field order but loses its whitespace.
+    /// object that is reimported from columns has its fields in column order, without whitespace.
     #[arg(long, help_heading = "CSV options")]
     columns: bool,
 

@@ -11,7 +11,6 @@ use tokio::task::spawn_blocking;
 use super::{
     collection_lines::CollectionStatus,
     collections::CollectionReader,
-    consistency::LedgerRecord,
     deferred_keys::DeferredItem,
     monitor::RequestOutcome,
     paging::{PageFetcher, PassOutcome, WRITER_FAILED},
@@ -84,7 +83,7 @@ async fn write_collection(
             sink.defer_key(key)?;
         }
         let is_done = matches!(status, CollectionStatus::Exported | CollectionStatus::Omitted);
-        let record = is_done.then(|| LedgerRecord::of_deferred(key.clone(), reader.take_fields()));
+        let record = is_done.then(|| reader.take_record());
         let writing = spawn_blocking(move || sink.write_collection(lines, record.as_ref()));
         sink = writing.await.context(WRITER_FAILED)??;
 

@@ -122,9 +122,11 @@ impl ExportSink {
         let mut items = items.peekable();
 
         while let Some(item) = items.next() {
+            let deferred_before = self.chunk.deferred_keys.len();
             self.chunk.add(&item, redis_names, &mut hashes)?;
             if let Some(ledger) = &mut self.ledger {
-                ledger.add(&LedgerRecord::of_listed(&item.entry()?)?);
+                let is_deferred = self.chunk.deferred_keys.len() > deferred_before;
+                ledger.add(&LedgerRecord::of_listed(&item.entry()?, is_deferred)?);
             }
 
             let is_full = self.chunk.bytes() >= self.writer.chunk_bytes();

@@ -8,6 +8,7 @@
 
 use std::{
     io::{BufRead, BufReader},
+    ops::Range,
     process::{Command, Output, Stdio},
 };
 
@@ -220,6 +221,32 @@ fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
 }
 
 #[test]
+fn collection_that_is_written_between_its_pages_fails_the_export() {
+    let dir = TempDir::new().expect("a directory");
+    let server = start(&dir, "data");
+    for (kind, is_pair) in [("set", false), ("hash", true)] {
+        let write = |numbers: Range<usize>, value: &str| {
+            let names = numbers.map(|number| format!("{number:0300}"));
+            let element = |name: String| {
+                if is_pair {
+                    json!([name, value, "4000000000000"])
+                } else {
+                    json!(format!("{name}{value}"))
+                }
+            };
+            let elements: Vec<_> = names.map(element).collect();
+            call(&server, "POST elements/live/", &json!({ "type": kind, "elements": elements }));
+        };
+        write(0..4_000, "old");
+
+        let (_, output) = export_while(&server, |_| write(0..100, "new"));
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains("\"live\" changed while it ran"), "{output:?}");
+        call(&server, "DELETE kv/?prefix=live", &Value::Null);
+    }
+}
+
+#[test]
 fn element_whose_line_exceeds_the_usual_limit_is_imported_again() {
     let dir = TempDir::new().expect("a directory");
     let limits = ["--max-body-bytes", "100000000", "--memory-mb", "4096"];
@@ -257,8 +284,9 @@ fn export_resumes_in_the_middle_of_the_collections() {
     assert!(text(&output.stderr).contains("after writing 2 entries"), "{}", text(&output.stderr));
 
     expect_exit(&server.client(&["put", "too-late", "v"], b""), 0);
-    let resumed = expect_exit(&server.client(&["export", file, "--resume"], b""), 0);
-    assert_eq!(resumed, "4 entries exported\n");
+    let resumed = server.client(&["export", file, "--resume"], b"");
+    assert_eq!(expect_exit(&resumed, 2), "4 entries exported\n");
+    assert!(text(&resumed.stderr).contains("\"too-late\" changed"), "{resumed:?}");
     assert!(std::fs::read_to_string(file).expect("the export") == complete);
     assert_eq!(out.path().read_dir().expect("a directory").count(), 1);
     server.stop();

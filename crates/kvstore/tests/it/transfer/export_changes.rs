@@ -88,7 +88,7 @@ fn writes_in_the_range_fail_the_export(server: &ServerProcess, writer: &ServerPr
         ("MSET k:a 100 k:z 0", "MSET k:a 0 k:z 100", "k:a"),
         ("HSET k:a f 1 g 2", "HSET k:a f 2 g 1", "k:a"),
         ("HSET k:a f 1", "EXPIRE k:a 9999", "k:a"),
-        (&add("list", "k:a", 0..300), "RENAME k:a k:b", "k:a"),
+        (&add("list", "k:a", 0..300), "RENAME k:a k:b", "k:b"),
         (&add("hash", "k:a", 0..300), "HSET k:a f 1", "k:a"),
         (&with_ttls, "HDEL k:a f", "k:a"),
         (&with_ttls, "HPERSIST k:a FIELDS 1 f", "k:a"),

@@ -16,7 +16,7 @@ use kvstore_types::{Key, Revision};
 
 use super::{
     fingerprint::Fingerprint,
-    ledger::{Ledger, LedgerRecord, RecordForm},
+    ledger::{Ledger, LedgerRecord, RecordSource},
     range::{ExportedRange, ObservedRevisions},
 };
 use crate::limits::{EXPORT_CHECK_READS_MAX, EXPORT_SUSPECT_DEADLINES_MAX};
@@ -58,16 +58,18 @@ impl<'a> Comparison<'a> {
         mut observed: ObservedRevisions<'_>,
         ledger: &mut Ledger,
     ) -> anyhow::Result<Verdict> {
-        // The suspects whose fingerprints are in later records.
-        let mut deferred_hashes = HashMap::new();
+        // The observed revisions of the deferred keys that were written after their listing.
+        let mut deferred_keys = HashMap::new();
 
         let mut offset = 0;
         while !self.has_found_change()
             && let Some(records) = ledger.read_block(&mut offset)?
         {
             for record in records {
-                if record.form == RecordForm::DeferredFields {
-                    if let Some(revision) = deferred_hashes.remove(&record.key) {
+                if record.source == RecordSource::CollectionPass {
+                    if let Some(revision) = deferred_keys.remove(&record.key)
+                        && revision != record.revision
+                    {
                         self.add_suspect(record, revision).await?;
                     }
                     continue;
@@ -83,8 +85,8 @@ impl<'a> Comparison<'a> {
                     continue;
                 }
 
-                if record.form == RecordForm::DeferredHash {
-                    deferred_hashes.insert(record.key, revision);
+                if record.source == RecordSource::Deferral {
+                    deferred_keys.insert(record.key, revision);
                 } else {
                     self.add_suspect(record, revision).await?;
                 }

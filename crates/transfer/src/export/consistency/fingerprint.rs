@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use crc_fast::CrcAlgorithm;
 use kvstore_types::{
-    DecodeError,
+    DecodeError, Revision,
     encoding::{Reader as _, Writer as _},
 };
 use serde_json::value::RawValue;
@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::export::line::INVALID_ENTRY;
 
 /// A time in Unix milliseconds.
-pub(in crate::export) type Millis = u64;
+pub(super) type Millis = u64;
 
 /// The deadline of content without a TTL.
 const NEVER: Millis = Millis::MAX;
@@ -21,7 +21,7 @@ const NEVER: Millis = Millis::MAX;
 /// The sum of the digests of a key's parts, for each time at which parts expire. A part is a whole
 /// value or one field of a hash. A missing key has no parts, so it equals a key that has expired.
 #[derive(Debug, Default)]
-pub(in crate::export) struct Fingerprint(BTreeMap<Millis, u64>);
+pub(super) struct Fingerprint(BTreeMap<Millis, u64>);
 
 impl Fingerprint {
     /// Returns the fingerprint of a value that expires as a whole.
@@ -31,8 +31,16 @@ impl Fingerprint {
         Ok(Self(BTreeMap::from([(deadline(expires_at)?, digest)])))
     }
 
+    /// Returns the fingerprint of a value that changes with every write.
+    pub(super) fn of_revision(
+        revision: Revision,
+        expires_at: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        Self::of_value(&revision.0.to_le_bytes(), expires_at)
+    }
+
     /// Adds the elements of a hash, whose key expires at `expires_at`.
-    pub(in crate::export) fn add_elements(
+    pub(super) fn add_elements(
         &mut self,
         elements: &[Box<RawValue>],
         expires_at: Option<&str>,

@@ -14,6 +14,7 @@ use kvstore_types::{
     Key, Revision, WireEntry,
     encoding::{Reader as _, Writer as _},
 };
+use serde_json::value::RawValue;
 
 use super::{
     fingerprint::Fingerprint,
@@ -28,69 +29,115 @@ const UNREADABLE: &str = "cannot read the revisions of the exported keys; start 
 /// The state in which the export has written one key.
 pub(in crate::export) struct LedgerRecord {
     pub(super) key: Key,
-    pub(super) form: RecordForm,
-    /// The revision that the key was listed with. Only the records of the listing have one.
+    pub(super) source: RecordSource,
+    /// This is `None` if the output lacks the key.
     pub(super) revision: Option<Revision>,
+    pub(super) form: FingerprintForm,
     pub(super) fingerprint: Fingerprint,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RecordForm {
-    /// The fingerprint has the whole value as one part.
+pub(super) enum RecordSource {
+    Listing = 0,
+    /// The key was listed but [deferred](crate::export), so its content is in a later record.
+    Deferral = 1,
+    /// That later record.
+    CollectionPass = 2,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FingerprintForm {
+    /// The whole value is one part.
     Value = 0,
-    /// The fingerprint has the fields of a listed hash.
-    ListedFields = 1,
-    /// A [deferred](crate::export) hash, whose fingerprint follows in a later record.
-    DeferredHash = 2,
-    /// That later record. It has no parts if the hash had disappeared by then.
-    DeferredFields = 3,
+    /// Each field of a hash is a part.
+    Fields = 1,
 }
 
 impl LedgerRecord {
-    pub(in crate::export) fn of_listed(entry: &WireEntry<'_>) -> anyhow::Result<Self> {
+    pub(in crate::export) fn of_listed(
+        entry: &WireEntry<'_>,
+        is_deferred: bool,
+    ) -> anyhow::Result<Self> {
         let entry = ListedEntry::parse(entry)?;
-        let mut fingerprint = Fingerprint::default();
-        let form = match entry.hash_fields()? {
-            Some(ListedFields::Paged) => RecordForm::DeferredHash,
-            Some(ListedFields::Inline(elements)) => {
-                fingerprint.add_elements(&elements, entry.expires_at.as_deref())?;
-                RecordForm::ListedFields
-            }
-            None => {
-                fingerprint = entry.value_fingerprint()?;
-                RecordForm::Value
-            }
-        };
-        Ok(Self { key: entry.key, form, revision: Some(entry.revision), fingerprint })
+        let mut record =
+            Self { revision: Some(entry.revision), ..Self::of_missing(entry.key.clone()) };
+
+        if is_deferred {
+            record.source = RecordSource::Deferral;
+        } else if let Some(ListedFields::Inline(fields)) = entry.hash_fields()? {
+            record.add_fields(&fields, entry.expires_at.as_deref())?;
+        } else {
+            record.fingerprint = entry.value_fingerprint()?;
+        }
+        Ok(record)
     }
 
-    pub(in crate::export) const fn of_deferred(key: Key, fingerprint: Fingerprint) -> Self {
-        Self { key, form: RecordForm::DeferredFields, revision: None, fingerprint }
+    /// Returns the record of a deferred key that has not been read yet, or has disappeared.
+    pub(in crate::export) fn of_deferred(key: Key) -> Self {
+        Self { source: RecordSource::CollectionPass, ..Self::of_missing(key) }
     }
 
-    /// Returns the record that stands for a key that the export has not found.
+    /// Returns the record that stands for a key that the listing has not found.
     pub(super) fn of_missing(key: Key) -> Self {
-        Self { key, form: RecordForm::Value, revision: None, fingerprint: Fingerprint::default() }
+        Self {
+            key,
+            source: RecordSource::Listing,
+            revision: None,
+            form: FingerprintForm::Value,
+            fingerprint: Fingerprint::default(),
+        }
+    }
+
+    /// Records that a deferred key is read from this revision on.
+    pub(in crate::export) fn set_revision(
+        &mut self,
+        revision: Revision,
+        expires_at: Option<&str>,
+    ) -> anyhow::Result<()> {
+        self.revision = Some(revision);
+        self.fingerprint = Fingerprint::of_revision(revision, expires_at)?;
+        Ok(())
+    }
+
+    /// Adds elements of a hash, whose fields then replace its revision in the fingerprint.
+    pub(in crate::export) fn add_fields(
+        &mut self,
+        elements: &[Box<RawValue>],
+        expires_at: Option<&str>,
+    ) -> anyhow::Result<()> {
+        if self.form == FingerprintForm::Value {
+            self.form = FingerprintForm::Fields;
+            self.fingerprint = Fingerprint::default();
+        }
+        self.fingerprint.add_elements(elements, expires_at)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_bytes(self.key.as_bytes());
-        out.push(self.form as u8);
+        out.push(self.source as u8);
         out.put_varint(self.revision.map_or(0, |revision| revision.0));
+        out.push(self.form as u8);
         self.fingerprint.encode(out);
     }
 
     fn decode(bytes: &mut &[u8]) -> anyhow::Result<Self> {
         let key = Key::from_bytes(bytes.take_bytes()?)?;
+        let source = match bytes.take_u8()? {
+            0 => RecordSource::Listing,
+            1 => RecordSource::Deferral,
+            2 => RecordSource::CollectionPass,
+            other => bail!("a record has the unknown source {other}"),
+        };
+        let revision = match bytes.take_varint()? {
+            0 => None,
+            number => Some(Revision(number)),
+        };
         let form = match bytes.take_u8()? {
-            0 => RecordForm::Value,
-            1 => RecordForm::ListedFields,
-            2 => RecordForm::DeferredHash,
-            3 => RecordForm::DeferredFields,
+            0 => FingerprintForm::Value,
+            1 => FingerprintForm::Fields,
             other => bail!("a record has the unknown form {other}"),
         };
-        let revision = Some(Revision(bytes.take_varint()?)).filter(|revision| revision.0 != 0);
-        Ok(Self { key, form, revision, fingerprint: Fingerprint::decode(bytes)? })
+        Ok(Self { key, source, revision, form, fingerprint: Fingerprint::decode(bytes)? })
     }
 }
 

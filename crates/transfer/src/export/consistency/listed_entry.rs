@@ -62,9 +62,11 @@ impl<'a> ListedEntry<'a> {
     /// deletes expired fields, so a JSON object is identified by its text, and any other value by
     /// its revision.
     pub(super) fn value_fingerprint(&self) -> anyhow::Result<Fingerprint> {
-        let revision = self.revision.0.to_le_bytes();
-        let identity = self.object().map_or(&revision[..], str::as_bytes);
-        Fingerprint::of_value(identity, self.expires_at.as_deref())
+        let expires_at = self.expires_at.as_deref();
+        match self.object() {
+            Some(json) => Fingerprint::of_value(json.as_bytes(), expires_at),
+            None => Fingerprint::of_revision(self.revision, expires_at),
+        }
     }
 
     /// Returns the fingerprint of a hash that has lost its last field TTL, or that of the value if

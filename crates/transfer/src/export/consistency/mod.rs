@@ -23,7 +23,6 @@ use self::{
 };
 pub(super) use self::{
     feed::FeedFollower,
-    fingerprint::Fingerprint,
     ledger::{Ledger, LedgerRecord},
     range::ExportedRange,
 };

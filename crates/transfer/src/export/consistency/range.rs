@@ -12,7 +12,7 @@ use kvstore_types::{
 use super::{
     feed::{FeedFollower, WrittenKeys},
     fingerprint::{Fingerprint, Millis},
-    ledger::RecordForm,
+    ledger::FingerprintForm,
     listed_entry::{ListedEntry, ListedFields},
 };
 use crate::{
@@ -65,7 +65,7 @@ impl ExportedRange {
     pub(super) async fn fingerprint(
         &self,
         key: &Key,
-        form: RecordForm,
+        form: FingerprintForm,
     ) -> anyhow::Result<Fingerprint> {
         let query =
             PageQuery { start: Some(key.clone()), end: Some(key.clone()), ..PageQuery::default() };
@@ -74,7 +74,7 @@ impl ExportedRange {
         let Some(value) = values.iter().next() else { return Ok(Fingerprint::default()) };
 
         let entry = ListedEntry::parse(value.fields())?;
-        if form == RecordForm::Value {
+        if form == FingerprintForm::Value {
             return entry.value_fingerprint();
         }
 

@@ -129,7 +129,7 @@ fn read_whole(wire: &mut RespClient, kind: &str) -> Vec<Element> {
 /// Calls `change` while the export is blocked on its pipe after the first page, and again during a
 /// second attempt.
 fn export(server: &ServerProcess, mut change: impl FnMut()) -> String {
-    let mut command = kvstore(&["export", "--url", &server.url]);
+    let mut command = kvstore(&["export", "--allow-changes", "--url", &server.url]);
     let mut child =
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("an export");
     let mut pipe = BufReader::new(child.stdout.take().expect("a pipe"));
