@@ -50,7 +50,7 @@ export class SkippedRows {
     const filledMin = kind === "rows" ? Math.floor(filled(names) / 2) + 1 : 2;
     for (const [index, line] of text.split(/\r\n?|\n/u, row - 1).entries()) {
       const cells = attemptRow(line, 0, this.#layout)?.cells ?? [line];
-      if (cells.length >= cellsMin && filled(cells) >= filledMin && filled(cells) <= names.length && !line.startsWith("# ")) {
+      if (cells.length >= cellsMin && filled(cells) >= filledMin && !line.startsWith("# ")) {
         throw new Error(`Row ${index + 1}: it looks like data, but it is above the header in row ${row}; move the header to the top, or remove this row`);
       }
       // Excel's `sep=;` and PowerShell's `#TYPE` contain no user data.

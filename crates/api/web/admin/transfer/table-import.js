@@ -14,6 +14,7 @@ import { position } from "./table-header.js";
 import { UTF_16_PART } from "./unknown-format.js";
 
 const OWN_COLUMNS = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"];
+const EXPORT_HEADER_WITHOUT_GUARD = "key,value,encoding,content_type,expires_at";
 const SUM_LABELS = ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
 
 /** What each column means: `own` has the columns of an entry's parts, `members` those of a document's, and `others` mean nothing. */
@@ -153,7 +154,10 @@ function addRow(layout, cells, place, items) {
   const label = row.cell("key").trim().replace(/:$/u, "").toLowerCase();
   // The keys of an export are exact.
   const isExport = layout.own.guard >= 0;
-  if (!isExport && SUM_LABELS.includes(label)) refuseLoss(key, "looks like a totals row");
+  if (layout.kind === "rows" && SUM_LABELS.includes(label) && cells.some((cell) => /\d/u.test(cell))) refuseLoss(key, "looks like a totals row");
+  if (layout.kind === "entries" && layout.names.join() === EXPORT_HEADER_WITHOUT_GUARD && cells.some((cell) => cell.startsWith("'"))) {
+    refuseLoss(key, "has a cell that starts with an apostrophe, which an export may have added; restore the export's last column, `guard`");
+  }
   if (layout.kind === "rows" && label === layout.names[layout.key].toLowerCase()) refuseLoss(key, "looks like the header of another table");
   for (const warning of [
     !isExport && keyWarning(label),
@@ -177,12 +181,12 @@ function checkedRow(text, from, header, check) {
   return row;
 }
 
-/** Each row below the header, as `{cells, number}`. */
+/** Each row below the header, as `{cells, number, isUnterminated}`. */
 function* rowsOf(text, header) {
   const check = syntaxCheck(text, header);
   for (let [from, number] = [header.end, header.row + 1]; from < text.length; number += 1) {
     const { cells, end } = at(`Row ${number}`, () => checkedRow(text, from, header, check));
-    yield { cells, number };
+    yield { cells, number, isUnterminated: end >= text.length && !/[\r\n]/u.test(text.at(-1)) };
     from = end;
   }
 }
@@ -209,8 +213,11 @@ export function readTable(text, header, options, items) {
   skipped.checkPreamble(text.slice(0, header.end));
   probeNumbers(text, layout);
   layout.numbers.isProbing = false;
-  for (const { cells, number } of rowsOf(text, header)) {
+  for (const { cells, number, isUnterminated } of rowsOf(text, header)) {
     const place = `Row ${number}`;
+    if (isUnterminated && layout.own.guard >= 0 && cells.length <= layout.names.findLastIndex(Boolean)) {
+      throw new Error(`${place}: the export ends in the middle of this row, so the file is probably truncated`);
+    }
     at(place, () => skipped.skips(cells, number) || addRow(layout, cells, place, items));
   }
   const hasNoHeader = isNumber(header.names[header.key]) && `Row ${header.row} is used as the header, but it looks like data. If it is, add a header.`;

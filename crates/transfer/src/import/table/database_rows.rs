@@ -81,7 +81,7 @@ pub(super) fn split_unescaped(text: &[u8], separator: u8) -> impl Iterator<Item 
     })
 }
 
-/// Returns whether the last backslash of a text escapes the byte that follows the text.
+/// Returns whether the last backslash of `text` escapes the byte that follows it.
 pub(super) fn ends_in_escape(text: &[u8]) -> bool {
     text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
 }

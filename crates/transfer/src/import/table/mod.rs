@@ -28,6 +28,7 @@ use self::{
     layout::ColumnLayout,
     number_probe::detect_decimal_separator,
     records::{CsvReader, CsvRecord, read_error},
+    row_checks::{CUT_EXPORT, is_cut},
     skipped_rows::SkippedRows,
     syntax_check::SyntaxCheck,
 };
@@ -95,6 +96,9 @@ fn read_rows(
 
         let outcome = match record {
             Ok(CsvRecord::End) => return Ok(()),
+            Ok(CsvRecord::Cells(cells)) if records.is_unterminated && is_cut(layout, &cells) => {
+                Ok(RowOutcome::Invalid(CUT_EXPORT.to_owned()))
+            }
             Ok(CsvRecord::Cells(cells)) => convert_row(&cells, row, layout, skipped),
             Ok(CsvRecord::Invalid(reason)) => Ok(RowOutcome::Invalid(reason.to_owned())),
             Err(error) => Err(anyhow!("{}: {error}", read_error(row))),

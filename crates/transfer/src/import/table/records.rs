@@ -38,6 +38,8 @@ pub(super) struct CsvReader<'r> {
     whitespace: WhitespaceMode,
     /// Whether the last row ended with CR, in which case a following LF must be skipped.
     is_after_cr: bool,
+    /// Whether the input has ended without a line break after the last row.
+    pub(super) is_unterminated: bool,
     /// The bytes of the last row, if they are kept.
     raw_row: Option<Vec<u8>>,
     /// The total size of the rows that have been read.
@@ -70,7 +72,15 @@ impl<'r> CsvReader<'r> {
         delimiter: u8,
         whitespace: WhitespaceMode,
     ) -> Self {
-        Self { reader, delimiter, whitespace, is_after_cr: false, raw_row: None, bytes_read: 0 }
+        Self {
+            reader,
+            delimiter,
+            whitespace,
+            is_after_cr: false,
+            is_unterminated: false,
+            raw_row: None,
+            bytes_read: 0,
+        }
     }
 
     pub(super) fn keep_raw_rows(&mut self) {
@@ -97,6 +107,7 @@ impl<'r> CsvReader<'r> {
         loop {
             let chunk = self.reader.fill_buf()?;
             if chunk.is_empty() {
+                self.is_unterminated = row_bytes > 0;
                 return Ok(if row_bytes == 0 { CsvRecord::End } else { row.end(self.whitespace) });
             }
 

@@ -29,6 +29,10 @@ impl<'a> CsvRow<'a> {
         Self { header, cells, nulls, guard }
     }
 
+    pub(super) const fn cells(&self) -> &'a [String] {
+        self.cells
+    }
+
     pub(super) fn is_null(&self, column: Option<usize>) -> bool {
         column.is_some_and(|at| self.nulls.contains(&at))
     }

@@ -17,8 +17,17 @@ const OTHER_HEADER: DataLoss = DataLoss {
               store this row",
     warning: "came from a row that looks like the header of another table",
 };
+const NO_GUARD: DataLoss = DataLoss {
+    refusal: "has a cell that starts with an apostrophe, which an export may have added; restore \
+              the export's last column, `guard`, or to keep the apostrophe",
+    warning: "had a cell that starts with an apostrophe, which was kept",
+};
+pub(super) const CUT_EXPORT: &str =
+    "the export ends in the middle of this row, so the input is probably truncated";
 const SHORT_ROW_WARNING: &str = "came from a row with fewer cells than the header";
 const LONG_ROW_WARNING: &str = "came from a row with empty cells beyond the last column";
+const EXPORT_COLUMNS_WITHOUT_GUARD: [&str; 5] =
+    ["key", "value", "encoding", "content_type", "expires_at"];
 const SUM_LABELS: [&str; 7] =
     ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
 
@@ -46,6 +55,12 @@ pub(super) fn check_cell_count(layout: &ColumnLayout<'_>, cells: &[String]) -> R
     Ok(())
 }
 
+/// Returns whether a row that ends the input without a line break is the start of an exported row.
+/// Other short rows are valid, because a spreadsheet may omit empty cells.
+pub(super) fn is_cut(layout: &ColumnLayout<'_>, cells: &[String]) -> bool {
+    layout.reserved.guard.is_some() && cells.len() < layout.width
+}
+
 /// Returns the reason why a row cannot be stored completely, or is probably not data.
 pub(super) fn row_loss(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Option<&'static DataLoss> {
     if layout.ignored.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()) {
@@ -55,15 +70,25 @@ pub(super) fn row_loss(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Option<&'
         return None;
     }
 
+    if layout.header.kind == CsvKind::Entries {
+        let has_export_header = layout.header.names == EXPORT_COLUMNS_WITHOUT_GUARD;
+        let has_apostrophe = row.cells().iter().any(|cell| cell.starts_with('\''));
+        return (has_export_header && has_apostrophe).then_some(&NO_GUARD);
+    }
+
     let label = label(layout, row);
-    if SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum)) {
+    let is_sum_label = SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
+    if is_sum_label && row.cells().iter().any(|cell| is_amount(cell)) {
         return Some(&TOTALS_ROW);
     }
 
     let key_name = layout.header.names.get(layout.header.key)?;
-    let is_other_header =
-        layout.header.kind == CsvKind::Rows && key_name.eq_ignore_ascii_case(label);
-    is_other_header.then_some(&OTHER_HEADER)
+    key_name.eq_ignore_ascii_case(label).then_some(&OTHER_HEADER)
+}
+
+/// Returns whether a cell has a number, in any notation and with any currency.
+fn is_amount(cell: &str) -> bool {
+    cell.contains(|character: char| character.is_ascii_digit())
 }
 
 /// Returns what is unusual about a row that is stored exactly as it is written.

@@ -77,8 +77,7 @@ impl<'a> SkippedRows<'a> {
             // A key and a value are enough, because the optional columns are usually empty.
             CsvKind::Entries | CsvKind::Columns => 2,
         };
-        let filled_max = self.header.names.len();
-        cells.len() >= cells_min && (filled_min..=filled_max).contains(&filled_count(cells))
+        cells.len() >= cells_min && filled_count(cells) >= filled_min
     }
 
     /// Returns whether a row below the header is to be skipped.
