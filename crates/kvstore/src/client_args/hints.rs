@@ -59,9 +59,8 @@ fn hint(error: &ClientError) -> Option<&'static str> {
 /// Returns the hint for a request that was rejected with this problem type and HTTP status.
 fn hint_for_refusal(problem_type: &str, status: u16) -> Option<&'static str> {
     // The general hint for status 409 is to wait, which does not resolve a conflict such as a
-    // token name that is already in use.
-    let is_token_or_membership_conflict = problem_type.ends_with("-do-not-fit");
-    if is_token_or_membership_conflict {
+    // token name that is already in use, or a key of another type.
+    if problem_type.ends_with("-do-not-fit") || problem_type.ends_with("wrong-type") {
         return None;
     }
 

@@ -106,7 +106,7 @@ fn expire_changes_only_the_ttl() {
     for key in ["text", "large"] {
         let value = succeeds(&server, &format!("get {key}"));
         let printed = succeeds(&server, &format!("expire {key} 1h"));
-        let stored = entry(&server, &format!("get {key}"));
+        let stored = entry(&server, &format!("list --prefix {key}"));
         let time = stored["expires_at"].as_str().expect("an expiry");
         assert_eq!(printed, format!("\"{key}\" expires at {time}\n"));
         let printed = succeeds(&server, &format!("expire {key} never"));

@@ -136,7 +136,11 @@ fn command_line_never_prints_a_placeholder() {
         for format in ["raw", "json"] {
             let output = server.client(&["get", kind, "-o", format], b"");
             assert_eq!(expect_exit(&output, 2), "");
-            assert!(text(&output.stderr).contains("omit --output"), "{output:?}");
+            let message = text(&output.stderr);
+            assert!(
+                message.contains("omit --output") && !message.contains("try again"),
+                "{message}"
+            );
         }
     }
 
