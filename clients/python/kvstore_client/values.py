@@ -38,7 +38,7 @@ class Entry(Generic[T]):
     """A key with its value, revision and timestamps."""
 
     key: str
-    #: A str, bytes, or a JSON document; It is also None if only keys were requested, or if `elements_url` is set.
+    #: A str, bytes, or a JSON document. It is None if only keys were requested, or if `elements_url` is set.
     value: T
     #: 1 at creation, one more at each update.
     version: int

@@ -12,7 +12,7 @@ use crate::CollectionSummary;
 
 /// The name of the encoding for values that are not valid UTF-8.
 const BASE64: &str = "base64";
-/// The server sends a text with this start in place of the value of a large collection.
+/// The server sends a string with this start in place of the value of a large collection.
 const PLACEHOLDER_START: &[u8] = b"{\"tree\":";
 
 /// A key with its value and metadata. Timestamps are RFC 3339 strings in UTC, exactly as the server

@@ -35,7 +35,7 @@ impl Client {
     }
 }
 
-/// Returns the bytes of a text or binary string in the reply of [`Client::redis`], or `None` for an
+/// Returns the bytes of a UTF-8 or binary string in the reply of [`Client::redis`], or `None` for an
 /// integer, null or an array.
 #[must_use]
 pub fn redis_bytes(reply: &Value) -> Option<Vec<u8>> {

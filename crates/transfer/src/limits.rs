@@ -92,7 +92,7 @@ pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAU
 pub(crate) const REDIS_DUMP_TABLE_BYTES_MAX: usize = 256 << 20;
 /// The scanned members of a sorted set are sorted in runs that use this much memory.
 pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;
-/// The room that a line marked with `"large":true` has besides its largest value. It covers an
+/// The space that a line marked with `"large":true` has besides its largest value. It covers an
 /// escaped Redis name and the other elements of a page.
 pub(crate) const LARGE_LINE_EXTRA_BYTES: usize = 32 << 20;
 /// The limit for such a line whatever the server accepts, which is the size of the largest response

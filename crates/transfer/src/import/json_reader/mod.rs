@@ -63,7 +63,7 @@ impl<'r> JsonReader<'r> {
     pub(super) fn peek_document(&mut self) -> Result<Option<u8>, JsonReadError> {
         self.peek()?;
 
-        // The buffer may end inside the mark.
+        // The buffer may end inside the byte order mark.
         let buffer = self.reader.fill_buf().map_err(JsonReadError::Read)?;
         let may_be_mark = buffer.iter().zip(UTF_8_BOM).all(|(byte, expected)| byte == expected);
         if buffer.is_empty() || !may_be_mark {

@@ -22,7 +22,7 @@ pub(super) fn get(server: &ServerProcess, key: &str) -> String {
     expect_exit(&server.client(&["get", key], b""), 0)
 }
 
-/// Opens the page at a place such as `k=note`, and waits for its key list.
+/// Opens the page with a URL fragment such as `k=note`, and waits for its key list.
 pub(super) fn open_at(server: &ServerProcess, place: &str) -> Browser {
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#{place}", server.url));

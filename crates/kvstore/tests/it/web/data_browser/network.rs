@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::support::chromium::Browser;
 
-/// The connection of the page that is open. A pattern is a regular expression for a text such as
+/// The connection of the page that is open. A pattern is a regular expression for a string such as
 /// `PUT http://…`.
 pub(super) struct Network<'a>(&'a Browser);
 
