@@ -115,9 +115,12 @@ fn reserve_inodes(dir: &Path) -> io::Result<()> {
 pub(crate) fn release(root: &Path) -> io::Result<bool> {
     let file = root.join(FILE);
     let inodes = root.join(INODES);
-    let existed = file.exists() || inodes.exists();
+    // A crash during `has_space` leaves the space of a released reserve in this file.
+    let probe = root.join(PROBE);
+    let existed = file.exists() || inodes.exists() || probe.exists();
 
     remove_if_exists(&file)?;
+    remove_if_exists(&probe)?;
     match fs::remove_dir_all(&inodes) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(existed),
@@ -144,6 +147,15 @@ pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn probe_that_a_crash_has_left_is_released() {
+        let dir = tempfile::TempDir::new().unwrap();
+        fs::write(dir.path().join(PROBE), "space").unwrap();
+
+        assert!(release(dir.path()).unwrap());
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    }
 
     #[test]
     fn sparse_reserve_is_allocated_again() {
