@@ -7,15 +7,17 @@ import { KINDS, lengthInWords, parseHead } from "./collections/heads.js";
 import { open } from "./dialogs.js";
 import { useShared } from "./shared.js";
 import { editable } from "./text.js";
+import { visible } from "./words.js";
 import { html, useLayoutEffect, useRef } from "./preact.js";
 
-function Conflict({ title, theirs, draft, close }) {
+function Conflict({ title, name, note, theirs, draft, close }) {
   const mine = useRef();
   useShared(draft.changes);
   // The dialog can open while the user is typing.
   useLayoutEffect(() => { if (document.activeElement !== mine.current) mine.current.setSelectionRange(draft.caret, draft.caret); });
   return html`<form id="conflict" onSubmit=${(event) => event.preventDefault()}>
     <h2 id="dialog-title">${title}</h2>
+    <p class="quiet" id="conflict-note"><code>${visible(name)}</code> ${note}</p>
     <div class="columns">
       <div><label for="theirs">Theirs</label><textarea id="theirs" readOnly spellcheck=${false} value=${theirs} /></div>
       <div><label for="mine">Mine</label><textarea id="mine" ref=${mine} autofocus spellcheck=${false} value=${draft.text}
@@ -31,21 +33,26 @@ function Conflict({ title, theirs, draft, close }) {
 
 async function theirs(key) {
   const about = await api.head(key);
-  if (!about) return { revision: 0, shown: "(the key was deleted)" };
+  if (!about) return { revision: 0, shown: "(the key was deleted)", note: "was deleted or has expired. Overwriting creates it without a TTL." };
   const { bytes, type } = await readStored(key);
   const head = parseHead(type, bytes);
   if (head?.hasFieldTtls) return { revision: about.revision, shown: `(a hash with ${lengthInWords(head)} and field TTLs, which overwriting deletes)` };
   if (head) return { revision: about.revision, shown: `(a ${KINDS[head.kind].name} with ${lengthInWords(head)}, which overwriting deletes)` };
   const found = text(bytes);
   const shown = found === null ? "(binary data)" : (editable(found, about.content_type)?.shown ?? found);
-  return { revision: about.revision, shown };
+  return { revision: about.revision, shown, isText: found !== null, type: about.content_type };
 }
 
-/** Lets the user merge the stored value into a draft. `keep` is "mine", "theirs", or null to go on editing. `revision` is that of their value. */
+/** Lets the user merge the stored value into a draft. `keep` is "mine", "theirs", or null to go on editing. `revision` is that of their value,
+ * and `retyped` has its media type if that has changed. */
 export async function askAboutConflict(key, draft) {
   const other = await theirs(key).catch((error) => {
     throw new Error(`Nothing was saved, because another client has changed this key. Its value could not be read: ${error.message}`, { cause: error });
   });
   const title = draft.base ? "Another client has changed this value" : "This key already exists";
-  return { keep: await open(Conflict, { title, theirs: other.shown, draft, width: "wide" }), revision: other.revision };
+  // An edit changes only the text, so it keeps a media type that the other client has set.
+  const hasNewType = Boolean(draft.base && other.isText) && other.type !== draft.base.type;
+  const note = hasNewType ? `now has ${other.type ? `the media type ${other.type}` : "no media type"}, which overwriting keeps.` : other.note;
+  const keep = await open(Conflict, { title, name: key, note, theirs: other.shown, draft, width: "wide" });
+  return { keep, revision: other.revision, retyped: hasNewType ? { type: other.type } : null };
 }

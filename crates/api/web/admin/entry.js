@@ -136,6 +136,7 @@ export function useEntry(key, isInFeed) {
   useLayoutEffect(() => {
     handedOver.delete(key);
     return () => {
+      if (state.draft?.state === "saving") handedOver.set(key, state.draft);
       state.isClosed = true;
       state.stop?.abort();
     };

@@ -5,10 +5,11 @@ import * as bytes from "./bytes.js";
 import { Elements } from "./collections/table.js";
 import { attempt } from "./dialogs.js";
 import { useDrop } from "./drop.js";
+import { handedOver } from "./editing/draft.js";
 import { Editor } from "./editor.js";
 import { useEntry } from "./entry.js";
 import { Icon } from "./icons.js";
-import { link } from "./place.js";
+import { go, link } from "./place.js";
 import { Tree } from "./tree.js";
 import { DRAFT_STATES, onSaveKeys, useUnsaved } from "./unsaved.js";
 import { KeyActions, replace } from "./value-actions.js";
@@ -33,6 +34,18 @@ function Forms({ forms, chosen, choose }) {
   </div>`;
 }
 
+/** Saves a draft. If the user has left its key and then chooses to go on editing after a conflict, this returns to the key. */
+async function save(draft, key) {
+  let outcome;
+  try {
+    outcome = await draft.save({ key, ttl: "keep", typeOf: () => draft.base.type });
+  } finally {
+    const hasLeft = handedOver.get(key) === draft;
+    if (hasLeft && outcome === "canceled") go({ key });
+    else if (hasLeft && outcome !== "queued") handedOver.delete(key);
+  }
+}
+
 export function Value({ name, isInFeed }) {
   const { entry, error, draft, isUnsaved, isLocked, type, read, change, rebase } = useEntry(name, isInFeed);
   const [chosen, choose] = useState(null);
@@ -41,7 +54,7 @@ export function Value({ name, isInFeed }) {
   const panel = useRef();
   useUnsaved(isUnsaved, draft);
   useLayoutEffect(() => {
-    // Only a key that was just created has its editor at once, and then its user is still typing.
+    // Only a draft that was handed over has its editor at once, and then its user is still typing.
     const editor = panel.current.querySelector("#text");
     editor?.setSelectionRange(draft.caret, draft.caret);
     (editor ?? panel.current).focus({ preventScroll: true });
@@ -54,8 +67,14 @@ export function Value({ name, isInFeed }) {
     event?.preventDefault();
     if (!draft || draft.state === "unchanged") return;
     const mistake = panel.current.querySelector(".mistake");
-    if (mistake) mistake.click();
-    else attempt(() => draft.save({ key: name, ttl: "keep", typeOf: () => draft.base.type }));
+    if (mistake) {
+      mistake.click();
+      return;
+    }
+
+    // A click on Save must not take the keyboard from the editor.
+    panel.current.querySelector("#text")?.focus({ preventScroll: true });
+    attempt(() => save(draft, name));
   };
 
   return html`<section id="value" class=${drop.isOver ? "value over" : "value"} aria-labelledby="value-title" tabindex="-1" ref=${panel}

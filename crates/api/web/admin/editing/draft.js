@@ -9,7 +9,7 @@ import { announce } from "../feed.js";
 import { Shared } from "../shared.js";
 
 /** @typedef {{document: boolean, isStrict: boolean, hasBytes?: boolean, stored: (text: string) => string}} Form See `editable` in text.js. */
-/** @typedef {{text: string, revision: number, type?: string, form: Form}} Base */
+/** @typedef {{text: string, revision: number, type?: string, form: Form, isReplaced?: boolean}} Base */
 /** @typedef {{key: string, ttl: number | "keep" | null, typeOf: (text: string) => string | undefined}} Target */
 /** @typedef {{text: string, send: () => Promise<{revision: number, content_type?: string}>}} Write */
 
@@ -49,7 +49,7 @@ export class Draft {
   get state() {
     if (this.#isSaving) return "saving";
     if (this.#unconfirmed) return "unconfirmed";
-    return this.#text === (this.#base?.text ?? "") ? "unchanged" : "edited";
+    return this.#text === (this.#base?.text ?? "") && !this.#base?.isReplaced ? "unchanged" : "edited";
   }
 
   /**
@@ -73,6 +73,7 @@ export class Draft {
 
   discard() {
     this.#unconfirmed = null;
+    if (this.#base) this.#base = { ...this.#base, isReplaced: false };
     this.edit(this.#base?.text ?? "", 0);
   }
 
@@ -103,12 +104,15 @@ export class Draft {
   async #sendAll(target) {
     let write = this.#unconfirmed ?? this.#takeQueued(target);
     while (write) {
+      const isRepeat = write === this.#unconfirmed;
       if (await this.#send(write)) {
-        write = this.#takeQueued(target);
+        // A repeat returns the result of the first attempt. If the key has changed since then, the text is saved again, which conflicts.
+        const isReplaced = isRepeat && (await this.#isReplaced(target, write));
+        write = isReplaced ? this.#writeOf(target, this.#text, this.#base?.revision ?? 0) : this.#takeQueued(target);
         continue;
       }
 
-      const { keep, revision } = await askAboutConflict(target.key, this);
+      const { keep, revision, retyped } = await askAboutConflict(target.key, this);
       this.#queued = null;
       // The base stays as it is, because the user may not have merged the other client's change.
       if (!keep) return "canceled";
@@ -116,11 +120,28 @@ export class Draft {
         this.discard();
         return "discarded";
       }
-      write = this.#writeOf(target, this.#text, revision);
+      const typeOf = retyped ? () => retyped.type : target.typeOf;
+      write = this.#writeOf({ ...target, typeOf }, this.#text, revision);
     }
 
     tell("Saved.");
     return "saved";
+  }
+
+  /**
+   * Returns whether another write has followed a repeated one. The draft then no longer counts its text as stored.
+   * @param {Target} target
+   * @param {Write} write
+   * @returns {Promise<boolean>}
+   */
+  async #isReplaced({ key }, write) {
+    this.#unconfirmed = write;
+    const about = await api.head(key);
+    this.#unconfirmed = null;
+    if (!this.#base || about?.revision === this.#base.revision) return false;
+
+    this.#base = { ...this.#base, isReplaced: true };
+    return true;
   }
 
   /**
@@ -130,7 +151,7 @@ export class Draft {
   #takeQueued(target) {
     const text = this.#queued;
     this.#queued = null;
-    if (text === null || text === this.#base?.text) return null;
+    if (text === null || (text === this.#base?.text && !this.#base.isReplaced)) return null;
     return this.#writeOf(target, text, this.#base?.revision ?? 0);
   }
 
@@ -166,7 +187,7 @@ export class Draft {
   }
 }
 
-/** The drafts of new keys whose user is still typing. The key's panel takes its draft from here. @type {Map<string, Draft>} */
+/** The drafts without a panel: those of new keys, and those that the user has left during a save. The key's next panel takes its draft from here. @type {Map<string, Draft>} */
 export const handedOver = new Map();
 
 /**

@@ -141,6 +141,71 @@ fn merge_in_the_conflict_dialog_is_kept() {
 }
 
 #[test]
+fn overwriting_keeps_the_media_type_that_another_client_has_set() {
+    let (server, _dir) = start(&[]);
+    let browser = edit_note(&server);
+    browser.press(" mine");
+    import_items(&server, &[json!({ "key": "note", "value": "x", "content_type": "text/x-new" })]);
+
+    browser.press(SAVE);
+    wait_for(&browser, "text/x-new, which overwriting keeps");
+    browser.click("#conflict [value=mine]");
+    wait_until_saved(&browser);
+    let entry = server.http_get("/kv-store/v1/kv/note/");
+    assert!(entry.contains("start. mine") && entry.contains("text/x-new"), "{entry}");
+}
+
+#[test]
+fn merge_after_leaving_the_key_returns_to_its_editor() {
+    let (server, _dir) = start(&[]);
+    let browser = edit_note(&server);
+    let network = Network::intercept(&browser);
+    browser.press(" mine");
+    put(&server, "note", "theirs");
+
+    network.hold("^PUT");
+    browser.press(SAVE);
+    network.wait_until_held();
+    browser.click("#close");
+    browser.click("#ask-ok");
+    browser.wait("the panel to close", "!document.getElementById('text')");
+    network.restore();
+
+    browser.type_into("#mine", "merged");
+    browser.click("#conflict [value=cancel]");
+    wait_for_field(&browser, "text", "merged");
+}
+
+#[test]
+fn typing_continues_after_a_click_on_save() {
+    let (server, _dir) = start(&[]);
+    let browser = edit_note(&server);
+    browser.press(" one");
+    browser.click("#save");
+    browser.press(" two");
+    wait_for_field(&browser, "text", "start. one two");
+}
+
+#[test]
+fn repeated_save_conflicts_if_its_value_has_been_replaced() {
+    let (server, _dir) = start(&[]);
+    let browser = edit_note(&server);
+    let network = Network::intercept(&browser);
+
+    network.drop_after("^PUT", 0);
+    browser.press(&format!(" mine{SAVE}"));
+    wait_for(&browser, "Save again to make sure.");
+    network.restore();
+    put(&server, "note", "theirs");
+
+    browser.press(SAVE);
+    wait_for_field(&browser, "theirs", "theirs");
+    browser.click("#conflict [value=cancel]");
+    wait_for(&browser, "Not saved yet");
+    wait_for_field(&browser, "text", "start. mine");
+}
+
+#[test]
 fn double_click_on_save_or_create_writes_once() {
     let (server, _dir) = start(&[]);
     let browser = edit_note(&server);
