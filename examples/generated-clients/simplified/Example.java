@@ -41,12 +41,12 @@ public class Example {
         var merged = patch("java/ada", new PatchBody().merge(Map.of("city", "London")));
         System.out.println("merge: " + JSON.serialize(merged.getValue()));
 
-        var many = api.readMany(new ReadBody().keys(List.of("java/ada", "java/nobody")), null);
+        var many = api.readMany(new ReadBody().keys(List.of("java/ada", "java/nobody")), null, null);
         var states = many.getResults().stream().map(entry -> entry == null ? "missing" : "found");
         System.out.println("read many: " + states.collect(joining(", ")));
 
         api.appendElements("java/jobs", new AppendBody().type(CollectionType.LIST).elements(List.of("a", "b")), null);
-        var jobs = api.readElements("java/jobs", null, null, null).getElements();
+        var jobs = api.readElements("java/jobs", null, null, null, null).getElements();
         System.out.println("list: " + jobs.stream().map(Object::toString).collect(joining(", ")));
         System.out.println("Redis: " + api.redisCommand(List.of("LINDEX", "java/jobs", 1), null).getResult());
 
