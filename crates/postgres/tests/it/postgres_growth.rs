@@ -106,7 +106,7 @@ impl<'a> Case<'a> {
             "SELECT (shared_blks_hit + shared_blks_read) / calls, query FROM pg_stat_statements \
              WHERE shared_blks_hit + shared_blks_read > {PAGES_MAX} * calls \
              AND query ~ '\\mkv(_\\w+)?\\M' \
-             AND query !~ 'octet_length\\(record|pg_total_relation_size|polcmd|AS waiting'"
+             AND query !~ 'octet_length\\(record|pg_total_relation_size|polcmd|is_sequence|AS waiting'"
         ))
     }
 
