@@ -1,15 +1,18 @@
 //! Limits and timeouts of the service tier.
 //!
 //! The comments use the terms of [`transactions`](crate::transactions) and
-//! [`collections`](crate::collections), and also these:
+//! [`kvstore_structures`], and also these:
 //!
 //! - A *queue worker* is a client that takes jobs from a queue.
-//! - `INLINE_HEAD_*` and `INLINE_ELEMENTS_MAX` limit inline heads. In the other names, `INLINE`
-//!   means that work runs on an async worker instead of a blocking thread.
+//! - `INLINE` means that work runs on an async worker instead of a blocking thread.
 //! - Below the free-space *floor*, the store rejects new data. The service still admits some small
 //!   writes, so that queue workers can drain their queues (`admission/low_space/mod.rs`).
 
 use std::time::Duration;
+
+use kvstore_structures::limits::{
+    GuessAllowance, INLINE_HEAD_BYTES_DEFAULT, INLINE_HEAD_BYTES_MAX,
+};
 
 /// The default maximum number of clients that wait for changes at the same time.
 pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
@@ -54,8 +57,6 @@ pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
 /// allocate for each read.
 pub(crate) const INDEPENDENT_READS_MAX: usize = 30;
-/// The maximum number of concurrent reads for a transaction group.
-pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see
 /// `TransactionView::is_heavy`) each have a separate pool of this size.
 pub(crate) const TRANSACTION_THREADS: usize = 32;
@@ -65,18 +66,6 @@ pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
 /// `1 + steps / INLINE_TIME_STEPS`, where `steps` is its estimated work. `INLINE_WORK_BYTES_MAX`
 /// keeps that factor at five or less.
 pub(crate) const INLINE_TIME_STEPS: usize = 64;
-/// The maximum number of value bytes that commands may parse on an async worker thread.
-pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
-/// The higher limit for values that commands only return or store again, as `EXPIRE` does.
-pub(crate) const INLINE_COPIED_BYTES_MAX: usize = 1 << 20;
-/// A transaction group runs on an async worker thread only if it processes at most this many
-/// bytes in the worst case.
-pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of messages in one commit. Their keys have space for four digits.
-pub(crate) const MESSAGES_MAX: usize = 10_000;
-/// A transaction reserves memory for undeclared keys and for the parts of collections each time
-/// their unreserved total reaches this size.
-pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
 /// A transaction group on busy keys waits for its clients' next commands, so that they can share one
 /// commit, but only if its own commit took at least this long. Timers cannot end a shorter wait in
 /// time.
@@ -95,85 +84,25 @@ pub(crate) const GUESS_ALLOWANCES: [GuessAllowance; 3] = [
     GuessAllowance { keys: 16_384, time: 250 },
 ];
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GuessAllowance {
-    /// The number of keys that a transaction may guess.
-    pub(crate) keys: usize,
-    /// How long a script may continue after a guess, as a multiple of `TimeLimits::inline`.
-    pub(crate) time: u32,
-}
-
 /// A transaction also stops guessing if a discarded run has taken this fraction of
 /// `TimeLimits::transaction`, because it holds its locks during all of its runs.
 pub(crate) const SLOW_GUESSED_RUN_DIVISOR: u32 = 5;
-/// The total size of the large values that are read together after wrong guesses.
-pub(crate) const GUESSED_VALUE_BYTES_MAX: u64 = 4 << 20;
 
-/// The size at which a page of a collection splits. A page of this size is small enough for
-/// PostgreSQL to store it in the table row instead of out of line (TOAST).
-pub(crate) const COLLECTION_PAGE_BYTES_DEFAULT: usize = 1_800;
-/// An element that exceeds this size is stored outside its page.
-pub(crate) const PAYLOAD_IN_PAGE_BYTES_DEFAULT: usize = 400;
-/// A collection with several elements becomes paged if its inline head would exceed this size.
-pub(crate) const INLINE_HEAD_BYTES_DEFAULT: usize = 4 << 10;
 /// The head of a hash with field TTLs is larger than this.
 pub(crate) const EXPIRING_HEAD_BYTES_MIN: usize = 64;
-/// The maximum size of any inline head.
-pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of elements in an inline head, which every command parses.
-pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
-/// The maximum number of parts that are read ahead at once.
-pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
-/// A transaction starts to read local parts in batches after this many reads from the disk.
-pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
-/// The number of parts that a read may await on its async worker. The read starts again after each
-/// of them, so a read that needs more moves to a thread.
-pub(crate) const AWAITED_PARTS_MAX: u32 = 4;
 /// A short read is attempted this many times before it takes a snapshot, which costs much more.
 pub(crate) const INLINE_READ_ATTEMPTS_MAX: usize = 3;
-/// The number of members that are looked up in a remote store at once.
-pub(crate) const PREFETCHED_MEMBERS_MAX: usize = 256;
-/// Parts that exceed this size are neither read ahead nor cached.
-pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
-/// The size of a transaction's cache of the parts that it has read.
-pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
-/// The number of decoded and validated tree pages that a view caches.
-pub(crate) const CHECKED_PAGES_MAX: usize = 112;
-/// The number of *split* heads in a view, which are inline heads for which it caches the offsets of
-/// the elements.
-pub(crate) const SPLIT_HEADS_MAX: usize = 16;
-/// For an inline head with fewer elements, finding the offsets again is cheaper than caching them.
-pub(crate) const SPLIT_HEAD_ELEMENTS_MIN: usize = 8;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
-/// The number of members that a page of a scan has at most, unless many of them share a score.
-pub(crate) const SCAN_MEMBERS_MAX: usize = 1_000;
-/// The higher limit for members that share a score.
-pub(crate) const SCAN_TIED_MEMBERS_MAX: usize = 50_000;
-/// A page of a scan ends once its elements have this size.
-pub(crate) const SCAN_BYTES_MAX: u64 = 4 << 20;
-/// Looking up one member in the index costs about as much as reading this many in order.
-pub(crate) const MEMBERS_PER_LOOKUP: u64 = 16;
-/// The same number for a store in which each lookup is a round trip.
-pub(crate) const MEMBERS_PER_REMOTE_LOOKUP: u64 = 1_000;
-/// A trim of more elements than this copies the remaining ones to a new tree, if they are fewer.
-pub(crate) const TRIMMED_IN_PLACE_MAX: u64 = 20_000;
-/// The maximum total size of the elements that a trim copies.
-pub(crate) const TRIM_COPIED_BYTES_MAX: u64 = 8 << 20;
 /// A page of a listing ends once assembling its paged hashes has taken this long.
 pub(crate) const DOCUMENT_PAGE_MS_MAX: u64 = 1_000;
 /// The maximum number of attempts that a multi-key read makes to get all of its paged hashes from
 /// the same snapshot.
 pub(crate) const DOCUMENT_ATTEMPTS_MAX: usize = 3;
-/// The time between two rounds of the garbage collector.
-pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;
 /// While it finds no garbage, the garbage collector rests this many times as long as it works.
 pub(crate) const COLLECTOR_REST_FACTOR: u32 = 20;
 /// On PostgreSQL, every write commits or fails within this time after it has got its revision.
 pub(crate) const COMMIT_DELAY_SECONDS_MAX: u64 = 120;
-/// The maximum number of keys in one call of `Store::read_retained`. Their values of up to 4 KiB fit
-/// into one response even with the smallest memory budget.
-pub(crate) const RETAINED_READ_KEYS_MAX: usize = 500;
 /// The maximum number of parts that the garbage collector deletes in one batch.
 pub(crate) const COLLECTED_PARTS_MAX: usize = 1_000;
 /// The maximum number of trees that the garbage collector works on at the same time.
@@ -203,11 +132,6 @@ pub(crate) const RECLAIM_MEMORY_BYTES: u64 = INLINE_HEAD_BYTES_DEFAULT as u64;
 pub(crate) const RECLAIMED_FIELDS_PER_PAGE_MAX: u64 = 128_000;
 /// The maximum number of expired fields that one transaction removes from a hash that stays.
 pub(crate) const RECLAIMED_FIELDS_MAX: u64 = 1_000;
-/// A reminder is due after at most this time, and is then renewed if its hash still needs it.
-pub(crate) const REMINDER_HORIZON_MINUTES: u64 = 360;
-/// A command relies on an existing reminder only if that is due in at least this time. A reminder
-/// that is nearly due may already have been handled by a node whose clock is ahead.
-pub(crate) const REMINDER_TRUSTED_MS_MIN: u64 = 500;
 /// Below the free-space floor, a write that removes a key or an element may add this much.
 pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
 /// Below the floor, the other writes of queue workers may together add this much more than removals
@@ -223,11 +147,6 @@ pub(crate) const LEASE_BYTES_MAX: usize = 256;
 pub(crate) const LEASE_SECONDS_MAX: u64 = 3_600;
 /// A backup is aborted once the store has rejected new data for this many seconds in a row.
 pub(crate) const BACKUP_ON_FULL_DISK_SECONDS_MAX: u32 = 5;
-
-/// The maximum length of the name of a consumer group or a consumer.
-pub(crate) const GROUP_NAME_BYTES_MAX: usize = 1 << 10;
-/// The maximum number of records in one page of a stream's consumer groups.
-pub(crate) const GROUP_RECORDS_MAX: usize = 1_000;
 
 /// The number of requests that the slow log keeps.
 pub const SLOW_LOG_ENTRIES_MAX: usize = 128;
@@ -246,8 +165,6 @@ pub(crate) const USAGE_SAMPLE_BYTES: u64 = 64 << 10;
 pub(crate) const USAGE_ACTIVE_LENGTH_MIN: u64 = 100;
 /// A batch that deletes this many keys gets an audit line.
 pub(crate) const AUDITED_DELETES_MIN: usize = 100;
-/// The maximum number of long key names that are read at once.
-pub(crate) const NAMES_PER_READ_MAX: usize = 256;
 /// The number of long key names that the garbage collector checks at the same time.
 pub(crate) const COLLECTED_NAMES_MAX: usize = 128;
 /// A long name outlives its key by this time, or by two rounds of the garbage collector.
@@ -257,8 +174,6 @@ pub(crate) const PAGE_NAME_BYTES_MAX: usize = 512 << 10;
 /// The TTL of a staged collection, which stays hidden while a client builds it with many appends.
 /// Each append renews the TTL.
 pub(crate) const STAGED_COLLECTION_SECONDS: u64 = 3_600;
-/// The number of bytes of a large element that are converted to JSON at a time.
-pub(crate) const ELEMENT_SEGMENT_BYTES: usize = 16 << 10;
 /// The pages and records that an append of one raw element may write beyond `max_body_bytes`.
 pub(crate) const APPEND_OVERHEAD_BYTES_MAX: usize = 2 * INLINE_HEAD_BYTES_MAX;
 
@@ -268,9 +183,6 @@ pub(crate) const UNLIMITED_RETRIES: u32 = u32::MAX;
 /// The estimated work of a transaction that makes only a few small operations.
 pub(crate) const SMALL_TRANSACTION_STEPS: usize = 1;
 
-/// The time that a commit can take in the store, by which the marker of a listing outlives its
-/// transaction.
-pub(crate) const LISTING_MARKER_MARGIN: Duration = Duration::from_secs(60);
 /// How often a node reads the change feed while clients watch missing keys. The feed then cannot be
 /// purged under a long watch, and `EXEC` has little left to read.
 pub(crate) const WATCH_FEED_INTERVAL: Duration = Duration::from_millis(100);

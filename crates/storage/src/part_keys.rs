@@ -5,7 +5,7 @@
 pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
 
 /// For a page or an element of a collection, returns the hidden key whose value is the key of that
-/// collection. The service's `part_keys.rs` defines these names. After the prefix, a page is named
+/// collection. `part_keys` in `kvstore-structures` defines these names. After the prefix, a page is named
 /// `tID.N` and its owner record `oID`, where `ID` identifies the collection's tree.
 #[must_use]
 pub fn owner_record_of(part: &str) -> Option<String> {

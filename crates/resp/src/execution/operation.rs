@@ -216,7 +216,7 @@ fn run_exec(
 /// Fails if a watched key that is missing has existed in the meantime.
 fn check_missing_keys(context: &mut CommandContext<'_>, watch: &Watch) -> Result<(), BlockFailure> {
     let Some(missing) = &watch.missing else { return Ok(()) };
-    match context.view.has_seen_write(missing) {
+    match missing.has_seen_write(context.view) {
         Ok(false) => Ok(()),
         Ok(true) => Err(BlockFailure::WatchedKeyWritten),
         Err(error) => Err(BlockFailure::Error(error.into())),

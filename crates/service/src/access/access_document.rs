@@ -3,10 +3,9 @@
 
 use std::{collections::HashSet, num::NonZeroU32};
 
+use kvstore_structures::{Caller, Permission, PermissionGrant};
 use kvstore_types::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::{Permission, PermissionGrant};
 
 /// The format that this version writes. Later formats are rejected because they may contain
 /// restrictions that this version cannot enforce.
@@ -37,6 +36,11 @@ pub struct TokenRecord {
 }
 
 impl TokenRecord {
+    /// Creates the caller of this token, with the given grants.
+    pub(crate) fn caller(&self, grants: Vec<PermissionGrant>) -> Caller {
+        Caller::new(&self.name, grants, self.requests_per_second).expiring_at(self.expires_at())
+    }
+
     pub(crate) fn new(token: TokenSpec, now: Timestamp, hash: String) -> Self {
         let TokenSpec { name, mut grants, ttl_seconds, requests_per_second } = token;
         let expires_at = ttl_seconds.map(|seconds| {

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::{AuthenticationFailure, Caller, Service};
+use kvstore_structures::Caller;
+
+use crate::{AuthenticationFailure, Service};
 
 /// The caller for the token that a connection last sent. Query it on every request so that
 /// revocations take effect.

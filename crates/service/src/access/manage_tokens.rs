@@ -4,12 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_structures::{Caller, Permission, ServiceError};
 use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
 use tokio::{sync::MutexGuard, time::timeout};
 
 use crate::{
-    Caller, Permission, Service, ServiceError, Session, TokenRecord, TokenSpec,
-    access::access_document::AccessDocument, limits::TOKENS_MAX, service::BatchWriteOutcome,
+    Service, Session, TokenRecord, TokenSpec, access::access_document::AccessDocument,
+    limits::TOKENS_MAX, service::BatchWriteOutcome,
 };
 
 /// How long a request waits for other requests that list or change tokens.

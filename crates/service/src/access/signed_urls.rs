@@ -9,7 +9,9 @@
 
 use std::sync::Arc;
 
-use crate::{AuthenticationFailure, Caller, Service, ServiceError, Session};
+use kvstore_structures::{Caller, ServiceError};
+
+use crate::{AuthenticationFailure, Service, Session};
 
 /// The key derivation context, which separates these MACs from other uses of the same hash.
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";

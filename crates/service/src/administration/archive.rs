@@ -1,8 +1,9 @@
 //! Lets an operator request a snapshot of the continuous archive.
 
 use kvstore_storage::StoreError;
+use kvstore_structures::{Permission, ServiceError};
 
-use crate::{Permission, ServiceError, Session};
+use crate::Session;
 
 impl Session<'_> {
     /// Starts an archive snapshot in the background. The health response shows when it is complete.

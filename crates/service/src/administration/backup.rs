@@ -8,6 +8,7 @@ use std::{
 };
 
 use kvstore_storage::{Checkpoint, Position, Reservation, Store, StoreError, StoreState};
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{
     KeyRange,
     backup::{BackupFile, Manifest},
@@ -16,7 +17,7 @@ use kvstore_types::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupTransfer, Permission, Service, ServiceError, Session,
+    BackupTransfer, Service, Session,
     administration::backup_limiter::BackupPermit,
     limits::{BACKUP_ON_FULL_DISK_SECONDS_MAX, CHECKPOINT_WAIT_MS_MAX},
 };

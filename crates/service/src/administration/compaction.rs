@@ -3,9 +3,10 @@
 use std::sync::PoisonError;
 
 use kvstore_storage::{CompactionProgress, CompactionReporter, StoreError};
+use kvstore_structures::{Permission, ServiceError};
 use tokio::sync::watch;
 
-use crate::{Permission, Service, ServiceError, Session};
+use crate::{Service, Session};
 
 impl Session<'_> {
     /// Starts a compaction in the background, unless one is running, and returns its progress.

@@ -2,6 +2,5 @@
 
 pub(crate) mod load;
 pub(crate) mod low_space;
-pub(crate) mod rejections;
 pub(crate) mod session;
 pub(crate) mod uploads;

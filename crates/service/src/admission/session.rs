@@ -11,9 +11,10 @@ use std::{
 };
 
 use kvstore_storage::{RejectionReason, Reservation};
+use kvstore_structures::{Caller, Channel, Permission, ServiceError};
 use kvstore_types::{Entry, Key};
 
-use crate::{Caller, Channel, Permission, Service, ServiceError, Upload};
+use crate::{Service, Upload};
 
 /// The resources that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

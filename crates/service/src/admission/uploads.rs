@@ -12,9 +12,8 @@ use std::{
 };
 
 use kvstore_storage::{RejectionReason, Reservation};
+use kvstore_structures::ServiceError;
 use tokio::{sync::Notify, time::Instant};
-
-use crate::ServiceError;
 
 /// Uploads up to this size are not queued, because the budget keeps headroom for them.
 const SMALL_UPLOAD_BYTES: u64 = 64 << 10;

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use kvstore_storage::{ClientPresence, ClusterNode, ForwardTopic, ForwardedRequest};
+use kvstore_structures::ServiceError;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Service, ServiceError};
+use crate::Service;
 
 impl Service {
     /// Returns whether this node is part of a cluster.

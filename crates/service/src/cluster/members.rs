@@ -1,8 +1,9 @@
 //! Changes cluster membership.
 
 use kvstore_storage::{MembershipChange, StoreError};
+use kvstore_structures::{Permission, ServiceError};
 
-use crate::{Permission, ServiceError, Session};
+use crate::Session;
 
 impl Session<'_> {
     /// Adds or removes a cluster member, or transfers leadership.

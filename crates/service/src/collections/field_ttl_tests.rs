@@ -3,17 +3,19 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, ManualClock, TimeLimits};
+use kvstore_structures::{
+    Caller, Collection, CollectionSettings, FieldDeadline, FieldTtl, TransactionView, ViewError,
+    limits::REMINDER_HORIZON_MINUTES, part_keys::reminder_keys_until,
+};
 use kvstore_types::{
     CollectionKind, Condition, Consistency, Edit, Expiry, Item, Key, KeyRange, MediaType, Mutation,
     Patch, Projection, RangeQuery, Timestamp, WriteBatch,
 };
 use proptest::prelude::*;
 
-use super::{pagination::read_elements_page, part_keys::reminder_keys_until, *};
+use super::{pagination::read_elements_page, *};
 use crate::{
-    BatchExtras, BatchOutcome, Caller, ResourceDemand, Service, ServiceLimits, TransactionView,
-    ViewError,
-    limits::{RECLAIMED_FIELDS_MAX, REMINDER_HORIZON_MINUTES},
+    BatchExtras, BatchOutcome, ResourceDemand, Service, ServiceLimits, limits::RECLAIMED_FIELDS_MAX,
 };
 
 const START_MS: u64 = 1_800_000_000_000;

@@ -9,11 +9,11 @@ use std::{
 };
 
 use kvstore_storage::{Budget, Clock, ManualClock, TimeLimits};
+use kvstore_structures::{Caller, Collection, FieldDeadline, FieldTtl};
 use kvstore_types::{Consistency, Key, Projection, Timestamp};
 use tokio::time::{interval, timeout};
 
-use super::{Collection, FieldDeadline, FieldTtl};
-use crate::{Caller, Service, ServiceLimits};
+use crate::{Service, ServiceLimits};
 
 const START: Timestamp = Timestamp::from_micros(1_800_000_000_000_000);
 const DAY_MICROS: i64 = 86_400_000_000;

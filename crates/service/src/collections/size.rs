@@ -1,37 +1,13 @@
-//! Measures stored collections without opening them for a command.
+//! Reads the size of a stored collection for a report.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use kvstore_structures::{
+    Caller, Collection, CollectionHead, GroupsSize, ServiceError, TransactionView, ViewError,
+};
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, Projection};
 
-use super::{collection::Collection, groups::size::GroupsSize, head::CollectionHead};
-use crate::{Caller, Service, ServiceError, TransactionView, ViewError};
-
-/// The amount of data in a collection, which does not depend on how it is stored.
-pub(crate) struct CollectionSize {
-    pub(crate) length: u64,
-    pub(crate) bytes: u64,
-    pub(crate) is_paged: bool,
-    /// The last ID of a stream that has consumer groups.
-    pub(crate) grouped_last_id: Option<u128>,
-}
-
-impl CollectionSize {
-    pub(crate) fn of_entry(entry: &Entry) -> Option<Self> {
-        Self::of_head(CollectionKind::of(entry.media_type.as_ref())?, entry.value.as_ref()?)
-    }
-
-    pub(crate) fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
-        let head = CollectionHead::decode(kind, &Bytes::copy_from_slice(head)).ok()?;
-        Some(Self {
-            length: head.len(),
-            bytes: head.body.element_bytes(kind)?,
-            is_paged: head.paged().is_some(),
-            grouped_last_id: head.groups.map(|_| head.last_key),
-        })
-    }
-}
+use crate::Service;
 
 impl Service {
     /// Returns the length of a collection from a stale read, or `None` if the key holds no

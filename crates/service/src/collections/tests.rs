@@ -5,11 +5,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_storage::{Budget, SystemClock, TimeLimits};
+use kvstore_structures::{
+    Caller, Collection, CollectionSettings, Element, ServiceError, TransactionView, ViewError,
+    format_double, parse_score,
+    part_keys::{self, owner_keys},
+    score_key,
+};
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, KeyRange, Projection, RangeQuery};
 use proptest::prelude::*;
 
-use super::{part_keys::owner_keys, *};
-use crate::{Caller, Service, ServiceError, ServiceLimits, TransactionView, ViewError};
+use crate::{Service, ServiceLimits};
 
 fn key(name: &str) -> Key {
     Key::new(name).unwrap()
@@ -179,101 +184,4 @@ async fn collector_that_keeps_failing_appears_in_health() {
             is_failing
         );
     }
-}
-
-#[tokio::test]
-async fn rollback_also_restores_the_checked_pages() {
-    let service = service();
-    transact(&service, |view| fill(view, "a")).await.unwrap();
-    let (before, after) = transact(&service, |view| {
-        let before = elements(view, "a", CollectionKind::Set)?;
-        let failing = |view: &mut _| fill(view, "a").and(Err::<(), _>(ViewError::WrongType));
-        assert!(view.atomically(failing).is_err());
-        Ok((before, elements(view, "a", CollectionKind::Set)?))
-    })
-    .await
-    .unwrap();
-    assert_eq!(before, after);
-}
-
-#[test]
-fn paged_head_decodes_only_if_it_is_complete() {
-    let id = "0123456789abcdef".repeat(2);
-    for (kind, end) in [
-        (CollectionKind::List, r#""last_part":0"#.into()),
-        (CollectionKind::Hash, r#""last_part":7,"last_member":9"#.into()),
-        (CollectionKind::Stream, r#""last_part":7,"last_id":"5-1""#.into()),
-        (
-            CollectionKind::Stream,
-            format!(r#""parts":7,"last_id":"5-1","groups":[2,"{id}",3,4,"1-0"]"#),
-        ),
-    ] {
-        let json = format!(r#"{{"tree":"{id}","length":10,"bytes":{},{end}}}"#, u64::MAX);
-        let decode = |json: &str| head::CollectionHead::decode(kind, &json.to_owned().into());
-        let collection = Collection::with_head(key("a"), kind, decode(&json).unwrap(), None);
-        assert_eq!(collection.encode_head(), json);
-        for at in 0..json.len() {
-            assert!(decode(&json[..at]).is_err());
-            for wrong in ["\0", "/", "`", "z"] {
-                assert!(decode(&[&json[..at], wrong, &json[at + 1..]].concat()).is_err(), "{at}");
-            }
-        }
-    }
-}
-
-#[test]
-fn paged_set_without_its_insertion_counter_is_malformed() {
-    let id = "0123456789abcdef".repeat(2);
-    let json = Bytes::from(format!(r#"{{"tree":"{id}","length":1,"bytes":1,"last_part":0}}"#));
-    assert!(head::CollectionHead::decode(CollectionKind::SortedSet, &json).is_ok());
-    assert!(head::CollectionHead::decode(CollectionKind::Set, &json).is_err());
-}
-
-#[test]
-fn truncated_hash_element_has_no_field() {
-    let payload = Element::packed(1, &["field", "value"]).payload;
-    for length in 0..payload.len() {
-        assert_eq!(Element::new(1, payload.slice(..length)).field_and_value(), None);
-    }
-    assert_eq!(Element::new(1, payload.slice(..3)).member(CollectionKind::Hash), None);
-}
-
-#[tokio::test]
-async fn paged_head_with_impossible_numbers_fails_an_edit() {
-    let service = service();
-    transact(&service, |view| fill(view, "a")).await.unwrap();
-
-    let damages: [fn(&mut head::PagedHead, &mut u128); 4] = [
-        |paged, _| paged.bytes = 0,
-        |paged, _| paged.bytes = u64::MAX,
-        |paged, _| paged.last_part = u64::MAX,
-        |_, last_key| *last_key = u64::MAX.into(),
-    ];
-    for damage in damages {
-        let edit = move |view: &mut TransactionView| {
-            let (key, mut head) =
-                Collection::open(view, key("a"), CollectionKind::Set)?.into_head();
-            let head::HeadBody::Paged(paged) = &mut head.body else { panic!("it is inline") };
-            damage(paged, &mut head.last_key);
-            let mut set = Collection::with_head(key, CollectionKind::Set, head, None);
-            set.remove(view, 0..1)?;
-            set.add_member(view, vec![0; 100].into())
-        };
-        let error = transact(&service, edit).await.unwrap_err();
-        assert!(error.to_string().starts_with("stored data is corrupt"), "{error}");
-    }
-}
-
-#[tokio::test]
-async fn malformed_index_entry_fails_a_scan() {
-    let service = service();
-    transact(&service, |view| fill(view, "a")).await.unwrap();
-    let scan = |view: &mut TransactionView| {
-        let set = Collection::open(view, key("a"), CollectionKind::Set)?;
-        let index_key = set.elements().paged_head().unwrap().tree.index_key(0);
-        view.write_part(&key(&format!("{}x", index_key.as_str())), Some("12345678".into()), None)?;
-        set.scan(view, 0, 10)
-    };
-    let error = transact(&service, scan).await.unwrap_err();
-    assert!(error.to_string().starts_with("stored data is corrupt"), "{error}");
 }

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
+use kvstore_structures::{DeletionAudit, LongName, Permission, ServiceError, messages};
 use kvstore_types::{
     Applied, Entry, FailedCondition, FailedPatch, Item, ItemOutcome, Key, Kind, Mutation,
     PatchError, Revision, Value, WriteBatch,
 };
 
-use crate::{
-    DeletionAudit, LongName, Permission, ServiceError, Session, change_feed::messages,
-    limits::AUDITED_DELETES_MIN, service::BatchWriteOutcome,
-};
+use crate::{Session, limits::AUDITED_DELETES_MIN, service::BatchWriteOutcome};
 
 /// The parts of a batch request that only imports and `kvstore undo` use.
 #[derive(Debug, Default)]

@@ -3,13 +3,10 @@
 use std::sync::Arc;
 
 use kvstore_storage::{ReservedRead, SpaceClass, long_work};
+use kvstore_structures::{DeletionAudit, PageSource, Permission, ServiceError, read_page_from};
 use kvstore_types::{Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch};
 
-use crate::{
-    DeletionAudit, Permission, ServiceError, Session,
-    entries::read_range::page::{PageSource, read_page_from},
-    service::BatchWriteOutcome,
-};
+use crate::{Session, service::BatchWriteOutcome};
 
 /// The result of deleting one batch of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]

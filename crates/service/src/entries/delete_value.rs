@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use kvstore_storage::SpaceClass;
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{
     Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
+use crate::{Session, service::BatchWriteOutcome};
 
 /// A request to delete one key.
 #[derive(Debug, Clone)]

@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{
     Condition, Edit, Entry, Expiry, FailedPatch, Header, IdempotencyKey, Item, Key, Mutation,
     Patch, PatchError, RequestHash, WriteBatch,
 };
 
-use crate::{
-    Permission, ServiceError, Session, entries::put_value::StoredItem, service::BatchWriteOutcome,
-};
+use crate::{Session, entries::put_value::StoredItem, service::BatchWriteOutcome};
 
 /// A request to patch one key.
 #[derive(Debug, Clone)]

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{
     Applied, Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value,
     WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
+use crate::{Session, service::BatchWriteOutcome};
 
 /// A request to store one value.
 #[derive(Debug, Clone)]

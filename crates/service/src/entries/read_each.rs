@@ -1,9 +1,10 @@
 //! Reads the keys of pipelined commands, without copying the values that are in the entry cache.
 
 use kvstore_storage::ValueVisitor;
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{Consistency, Entry, Key, Projection, limits::READ_KEYS_MAX};
 
-use crate::{Permission, ServiceError, Session};
+use crate::Session;
 
 impl Session<'_> {
     /// Calls `visit` with each key's value in order, until it returns `false`. The read may also

@@ -2,10 +2,11 @@
 
 use futures_util::future::join_all;
 use kvstore_storage::{EngineError, ReservedRead, ResponseReservation, StoreError};
+use kvstore_structures::ServiceError;
 use kvstore_types::{Consistency, Entry, Key, Projection};
 
 use super::read_many::ReadManyResult;
-use crate::{ServiceError, Session, collections::is_hash_head, limits::INDEPENDENT_READS_MAX};
+use crate::{Session, collections::is_hash_head, limits::INDEPENDENT_READS_MAX};
 
 impl Session<'_> {
     /// Reads each key like [`Self::read_value`], so the reads use the same caches and do not wait

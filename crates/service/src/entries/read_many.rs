@@ -4,12 +4,13 @@
 //! as a JSON object.
 
 use kvstore_storage::{Reservation, ReservedRead, StoreError};
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{
     Consistency, Entry, Key, Projection, Revision,
     limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
 };
 
-use crate::{Permission, ServiceError, Session, collections::is_hash_head};
+use crate::{Session, collections::is_hash_head};
 
 /// The result of reading multiple keys.
 #[derive(Debug)]

@@ -1,8 +1,9 @@
 //! Reads one key.
 
+use kvstore_structures::{Permission, ServiceError};
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
-use crate::{Permission, ServiceError, Session, collections::is_hash_head};
+use crate::{Session, collections::is_hash_head};
 
 /// The result of reading one key.
 #[derive(Debug)]

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use kvstore_structures::{LongName, Permission, ServiceError, part_keys::name_record_key};
 use kvstore_types::{Header, KeyRange, RestoreBatch, RestoreItem, RestoreOutcome, Ttl};
 
-use crate::{LongName, Permission, ServiceError, Session, collections::name_record_key};
+use crate::Session;
 
 impl Session<'_> {
     /// Atomically restores entries with their original metadata into a store that has received no

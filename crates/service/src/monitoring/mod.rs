@@ -1,6 +1,5 @@
 //! What operators observe: health, the slow log and the audit lines of commits.
 
-pub(crate) mod deletion_audit;
 pub(crate) mod health;
 pub(crate) mod limit_log;
 pub(crate) mod nodes;

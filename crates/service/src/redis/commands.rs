@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::Range, pin::Pin, sync::Ar
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
+use kvstore_structures::Caller;
 
-use crate::{Caller, Session};
+use crate::Session;
 
 /// Runs Redis commands for a client that has no Redis connection.
 pub trait RedisCommandRunner: Send + Sync {

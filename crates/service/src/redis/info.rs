@@ -1,9 +1,10 @@
 //! The facts about the store that the Redis protocol reports to its clients.
 
 use kvstore_storage::ReservedRead;
+use kvstore_structures::{Permission, ServiceError, read_page};
 use kvstore_types::{Consistency, Page, RangeQuery};
 
-use crate::{Permission, ServiceError, Session, entries::read_range::page::read_page};
+use crate::Session;
 
 impl Session<'_> {
     /// Reads one page of a key range from this node's data. Unlike [`Self::read_range`], it does not

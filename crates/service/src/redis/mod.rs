@@ -2,8 +2,6 @@
 //! libraries, and the facts that `INFO` reports.
 
 pub(crate) mod commands;
-pub(crate) mod function_libraries;
+mod function_libraries;
 mod info;
-pub(crate) mod long_names;
 mod name_collector;
-pub(crate) mod name_reads;

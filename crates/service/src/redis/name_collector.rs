@@ -1,4 +1,4 @@
-//! Removes the [name records](super::long_names) of keys that no longer exist.
+//! Removes the [name records](kvstore_structures::LongName) of keys that no longer exist.
 //!
 //! The notification of a delete or an expiry still needs the name, so the collector gives the
 //! record a TTL instead of deleting it. The time for which the record then outlives its key is the
@@ -9,14 +9,15 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvstore_storage::{SpaceClass, job_health};
+use kvstore_structures::{LongName, ServiceError, part_keys::name_record_keys};
 use kvstore_types::{
     Condition, Consistency, Entry, Item, Key, Mutation, RangeQuery, Timestamp, Ttl, WriteBatch,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    LongName, Service, ServiceError,
-    collections::{IdleRounds, RoundSummary, name_record_keys},
+    Service,
+    collections::{IdleRounds, RoundSummary},
     limits::{COLLECTED_NAMES_MAX, COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
 };
 
@@ -64,7 +65,7 @@ impl Service {
     pub(crate) async fn run_name_collector(&self) {
         let mut rounds = IdleRounds::default();
         loop {
-            sleep(self.collections.collect_every).await;
+            sleep(self.views.collections.collect_every).await;
             let result = rounds.run_if_needed(self, self.collect_names()).await;
             job_health::record("delete the long names of deleted keys", &result);
         }
@@ -72,7 +73,7 @@ impl Service {
 
     /// Returns the time for which a record outlives its key at least.
     pub(crate) fn name_grace_seconds(&self) -> u64 {
-        NAME_GRACE_SECONDS_MIN.max(2 * self.collections.collect_every.as_secs())
+        NAME_GRACE_SECONDS_MIN.max(2 * self.views.collections.collect_every.as_secs())
     }
 
     /// Runs one round. An error in one record does not keep the others from being collected.

@@ -4,10 +4,10 @@
 use std::ops::RangeInclusive;
 
 use kvstore_storage::{RejectionReason, StoreError, limits::CLOCK_TOLERANCE_MICROS};
+use kvstore_structures::{ServiceError, check_inline_head};
 use kvstore_types::{CollectionKind, Consistency, Key, Projection, Timestamp, Ttl, Value};
 
 use super::Service;
-use crate::{ServiceError, collections::check_inline_head};
 
 /// The size of the largest chunk in which a value is sent.
 const SENT_CHUNK_BYTES_MAX: u64 = 64 << 10;
@@ -78,7 +78,7 @@ impl Service {
 
         // Reads may use three quarters of the budget. Compare against only five eighths, because
         // each value needs some memory in addition to the bytes that are counted below.
-        let limit = self.budget.limit() / 8 * 5;
+        let limit = self.budget().limit() / 8 * 5;
         let mut total = 0;
         let mut largest = 0;
         for key in keys {

@@ -13,16 +13,18 @@ use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
     SystemClock, TimeLimits,
 };
+use kvstore_structures::{
+    Caller, CollectionSettings, Permission, ServiceError, SharedPages, TransactionView, ViewSource,
+    register_rejection_metrics,
+};
 use kvstore_types::{Consistency, FailedCondition, FailedPatch, Revision, Timestamp, limits};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, CollectionSettings, OtherNodes, Permission, ServiceError, SlowLog, SlowRequest,
-    TokenCache,
+    OtherNodes, SlowLog, SlowRequest, TokenCache,
     administration::{backup_limiter::BackupLimiter, backup_tracker::BackupTracker},
-    admission::{load::NodeLoad, low_space::LowSpacePolicy, rejections, uploads::Uploads},
-    collections::SharedPages,
+    admission::{load::NodeLoad, low_space::LowSpacePolicy, uploads::Uploads},
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     transactions::state::TransactionState,
 };
@@ -60,19 +62,16 @@ impl Default for ServiceLimits {
 pub struct Service {
     pub(crate) store: Arc<dyn Store>,
     limits: ServiceLimits,
-    budget: Budget,
+    pub(crate) views: ViewSource,
     pub(crate) load: Arc<NodeLoad>,
     pub(crate) uploads: Arc<Uploads>,
     tokens: Arc<TokenCache>,
-    clock: Arc<dyn Clock>,
     pub(crate) backups: Arc<BackupLimiter>,
     pub(crate) backup_tracker: BackupTracker,
     pub(crate) archive: Option<Arc<dyn ArchiveControl>>,
     pub(crate) others: OtherNodes,
     pub(crate) watcher_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
-    pub(crate) collections: CollectionSettings,
-    pub(crate) shared_pages: Arc<SharedPages>,
     pub(crate) transactions: Arc<TransactionState>,
     /// The end of the last jump of the clock, in microseconds, if no hash had field TTLs then.
     pub(crate) jump_without_fields: Arc<AtomicI64>,
@@ -86,19 +85,29 @@ impl Service {
     /// call.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: ServiceLimits) -> Self {
-        rejections::register_metrics();
+        register_rejection_metrics();
         let transactions = Arc::<TransactionState>::default();
         if let Some(cluster) = store.cluster() {
             cluster.set_write_gate(transactions.clone());
         }
 
         let collections = CollectionSettings::default();
+        let views = ViewSource {
+            store: Arc::clone(&store),
+            budget,
+            clock: Arc::new(SystemClock::default()),
+            value_bytes_max: limits.value_bytes_max,
+            written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
+            time_limits: limits.time,
+            collections,
+            shared_pages: Arc::new(SharedPages::new(collections.shared_pages_bytes)),
+        };
+
         Self {
             store,
             limits,
+            views,
             tokens: Arc::default(),
-            clock: Arc::new(SystemClock::default()),
-            budget,
             load: Arc::new(NodeLoad::new()),
             uploads: Arc::default(),
             backups: Arc::default(),
@@ -107,8 +116,6 @@ impl Service {
             others: OtherNodes::default(),
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
-            collections,
-            shared_pages: Arc::new(SharedPages::new(collections.shared_pages_bytes)),
             transactions,
             jump_without_fields: Arc::default(),
             slow_log: Arc::default(),
@@ -133,7 +140,7 @@ impl Service {
     #[must_use]
     pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
         let shared_pages = Arc::new(SharedPages::new(collections.shared_pages_bytes));
-        Self { collections, shared_pages, ..self }
+        Self { views: ViewSource { collections, shared_pages, ..self.views }, ..self }
     }
 
     /// Sets the duration from which a request is slow.
@@ -169,20 +176,26 @@ impl Service {
     /// Sets the clock that determines when tokens and signed URLs expire.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
-        Self { clock, ..self }
+        Self { views: ViewSource { clock, ..self.views }, ..self }
     }
 
     /// Returns the time for expiring tokens and signed URLs. It is the system's wall clock,
     /// including corrections, so that all nodes agree.
     pub(crate) fn now(&self) -> Timestamp {
-        self.clock.wall()
+        self.views.clock.wall()
     }
 
-    /// Returns the store clock, which determines when entries expire. If the store clock has not
-    /// been read yet, returns this node's wall clock instead.
+    /// See [`ViewSource::store_clock`].
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
-        self.store.time().unwrap_or_else(|| self.now())
+        self.views.store_clock()
+    }
+
+    /// Creates an empty view with capacity for this number of keys.
+    #[must_use]
+    #[inline(always)]
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        TransactionView::new(&self.views, caller, keys)
     }
 
     /// Returns the revision up to which this node has applied all changes.
@@ -199,11 +212,11 @@ impl Service {
     /// Returns the memory budget for in-flight data.
     #[must_use]
     pub const fn budget(&self) -> &Budget {
-        &self.budget
+        &self.views.budget
     }
 
     pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
-        self.budget.reserve(bytes).ok_or_else(|| RejectionReason::MemoryFull.into())
+        self.budget().reserve(bytes).ok_or_else(|| RejectionReason::MemoryFull.into())
     }
 
     /// Returns this node's token cache.
@@ -215,7 +228,7 @@ impl Service {
     /// Updates the request, memory and watcher gauges before a scrape.
     pub fn publish_load(&self) {
         let watchers = self.limits.watchers_max - self.watcher_permits.available_permits();
-        self.load.publish(self.budget.used(), watchers);
+        self.load.publish(self.budget().used(), watchers);
     }
 
     /// For a stale read, returns the revision up to which all changes are included, if the store

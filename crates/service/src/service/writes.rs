@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use kvstore_storage::{SpaceClass, WriteGate as _};
+use kvstore_structures::ServiceError;
 use kvstore_types::{Outcome, WriteBatch};
 
 use super::{BatchWriteOutcome, Service};
-use crate::{
-    ServiceError,
-    admission::low_space::{SpaceClaim, is_disk_full},
-};
+use crate::admission::low_space::{SpaceClaim, is_disk_full};
 
 impl Service {
     /// Writes the batch of one request, after the transactions that hold its keys.

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvstore_storage::{Budget, RejectionReason, StoreError, TimeLimits};
+use kvstore_structures::{
+    Caller, Collection, TransactionValue, TransactionView, ViewError, part_keys::is_part,
+};
 use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 use tokio::{sync::mpsc, task::JoinHandle};
 
@@ -12,7 +15,7 @@ use super::{
     transaction::SchedulingMode,
     *,
 };
-use crate::{Caller, Collection, Service, ServiceLimits, collections::is_part};
+use crate::{Service, ServiceLimits};
 
 type TransactionHandle = JoinHandle<Option<usize>>;
 

@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
+use kvstore_structures::{Channel, LongName, Permission, ServiceError, messages};
 use kvstore_types::{Item, Key, Mutation, Patch, WriteBatch};
 
-use crate::{
-    BatchOutcome, Channel, LongName, Permission, ServiceError, Session,
-    admission::low_space::SpaceClaim, change_feed::messages,
-};
+use crate::{BatchOutcome, Session, admission::low_space::SpaceClaim};
 
 impl Session<'_> {
     /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch

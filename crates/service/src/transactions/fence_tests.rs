@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use kvstore_storage::{Budget, RejectionReason, StoreError, TimeLimits};
+use kvstore_structures::{Caller, ViewError};
 use kvstore_types::{Expiry, Item, Key, Mutation, Projection, WriteBatch};
 
 use super::test_store::{SteppedStore, StoreKind};
-use crate::{Caller, Service, ServiceLimits, ViewError};
+use crate::{Service, ServiceLimits};
 
 /// Returns whether the read succeeds if every write fails with `error`.
 async fn is_served_despite(kind: StoreKind, error: StoreError) -> bool {

@@ -10,20 +10,17 @@ use futures_util::future::try_join_all;
 use kvstore_storage::{
     RejectionReason, ReservedRead, SpaceClass, limits::STORE_LOCK_KEYS_MAX, long_work,
 };
+use kvstore_structures::{
+    Caller, DeletionAudit, PageSource, Permission, ServiceError, TransactionView, ViewError,
+    read_page_from,
+};
 use kvstore_types::{
     Entry, FailedCondition, Header, Key, Page, Projection, RangeQuery, Revision, Timestamp,
     WriteBatch,
 };
 
-use super::{
-    ReadRequirement, TransactionManager, TransactionSpec, TransactionView, ViewError,
-    transaction::SchedulingMode,
-};
-use crate::{
-    Caller, DeletedRange, DeletionAudit, Permission, Service, ServiceError, Session,
-    entries::read_range::page::{PageSource, read_page_from},
-    service::BatchWriteOutcome,
-};
+use super::{ReadRequirement, TransactionManager, TransactionSpec, transaction::SchedulingMode};
+use crate::{DeletedRange, Service, Session, service::BatchWriteOutcome};
 
 /// The moment at which a flush began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvstore_storage::RejectionReason;
+use kvstore_structures::{Caller, Permission, ServiceError, TransactionView, ViewError};
 use kvstore_types::{Key, limits::TRANSACTION_KEYS_MAX};
 use tokio::sync::oneshot;
 
@@ -17,9 +18,8 @@ use super::{
         BoxedTransaction, GroupKind, LockGuard, SchedulingMode, Transaction, TransactionEnd,
         TransactionWork,
     },
-    view::{TransactionView, ViewError},
 };
-use crate::{Caller, Permission, Service, ServiceError, Session};
+use crate::{Service, Session};
 
 /// The result of a transaction's closure, or `None` if every attempt conflicted.
 type TransactionResult<T> = Result<Option<T>, ServiceError>;

@@ -51,8 +51,6 @@
 
 #[cfg(test)]
 mod busy_key_tests;
-mod commit_revisions;
-mod concurrent_reads;
 mod direct_writes;
 #[cfg(test)]
 mod fence_tests;
@@ -73,16 +71,13 @@ mod test_store;
 mod tests;
 mod threads;
 mod transaction;
-mod view;
 mod watches;
 
 pub use self::{
-    commit_revisions::CommitRevisions,
     flush_steps::FlushStart,
     manager::TransactionManager,
     reads::{InlineRead, ReadObstacle},
     spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
     threads::ReadPool,
-    view::{KeyExpiry, TransactionValue, TransactionView, ViewError},
     watches::MissingKeyWatch,
 };

@@ -3,13 +3,13 @@
 use std::{ops::Range, sync::Arc};
 
 use kvstore_storage::{Budget, Store, TimeLimits};
+use kvstore_structures::{
+    Caller, Collection, CollectionSettings, TransactionView, part_keys::is_part,
+};
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, Projection};
 
-use super::{
-    test_store::{SteppedStore, StoreKind},
-    *,
-};
-use crate::{Caller, Collection, CollectionSettings, Service, ServiceLimits, collections::is_part};
+use super::test_store::{SteppedStore, StoreKind};
+use crate::{Service, ServiceLimits};
 
 /// With these small pages, the tree has at least three levels.
 const PAGE_BYTES: usize = 200;
@@ -49,7 +49,7 @@ impl TwoNodes {
                     view,
                     field.to_string().as_bytes(),
                     value.as_bytes(),
-                    crate::FieldTtl::Persist,
+                    kvstore_structures::FieldTtl::Persist,
                 )?;
             }
             hash.save(view)

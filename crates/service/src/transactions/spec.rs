@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Instant};
 
+use kvstore_structures::Caller;
 use kvstore_types::{Key, Projection};
 use smallvec::SmallVec;
-
-use crate::Caller;
 
 pub type DeclaredKeys = SmallVec<(Key, ReadRequirement), 2>;
 

@@ -8,13 +8,14 @@ use std::sync::{
 
 use futures_util::FutureExt;
 use kvstore_storage::{Budget, Store, SystemClock, TimeLimits};
+use kvstore_structures::{Caller, TransactionValue, TransactionView, ViewError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, KeyRange, MediaType, Mutation, Projection, RangeQuery,
     WriteBatch,
 };
 
 use super::{transaction::SchedulingMode, *};
-use crate::{Caller, ResourceDemand, Service, ServiceLimits};
+use crate::{ResourceDemand, Service, ServiceLimits};
 
 struct TransactionFixture {
     service: Service,
@@ -298,7 +299,8 @@ async fn long_name_at_the_limit_on_keys_is_stored_or_rejected() {
     let shortened = redis_names::stored_key(0, name.as_bytes()).unwrap().into_owned();
     for is_name_first in [true, false] {
         let fixture = TransactionFixture::new();
-        let long_name = crate::LongName::new(&key(&shortened), name.as_bytes()).unwrap();
+        let long_name =
+            kvstore_structures::LongName::new(&key(&shortened), name.as_bytes()).unwrap();
         let written = shortened.clone();
 
         let result = fixture.run(&shortened, true, move |view| {

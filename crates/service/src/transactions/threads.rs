@@ -4,15 +4,13 @@
 use std::{num::NonZero, sync::Arc};
 
 use kvstore_storage::RejectionReason;
+use kvstore_structures::ServiceError;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
 };
 
-use crate::{
-    ServiceError,
-    limits::{HEAVY_READ_THREADS_MIN, TRANSACTION_THREADS},
-};
+use crate::limits::{HEAVY_READ_THREADS_MIN, TRANSACTION_THREADS};
 
 /// Selects the thread pool for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

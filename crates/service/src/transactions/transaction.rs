@@ -11,18 +11,17 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashSet;
 use kvstore_storage::{RejectionReason, TimeLimits};
+use kvstore_structures::{
+    Interruption, KeyUsage, ServiceError, TransactionView, limits::GuessAllowance,
+};
 use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
     key_locks::LockRequest,
     spec::{ReadRequirement, TransactionSpec},
-    view::{Interruption, KeyUsage, TransactionView},
 };
-use crate::{
-    ServiceError,
-    limits::{GUESS_ALLOWANCES, GuessAllowance, INLINE_TIME_STEPS},
-};
+use crate::limits::{GUESS_ALLOWANCES, INLINE_TIME_STEPS};
 
 pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
 

@@ -73,7 +73,7 @@ fn only_backends_create_values_without_validation() {
         "crates/cluster/",
         "crates/postgres/",
         // It writes stored documents back, either unchanged or after an edit that keeps them valid.
-        "crates/service/src/transactions/view/slots/mod.rs",
+        "crates/structures/src/view/slots/mod.rs",
         "tools/conformance/",
     ];
     let mut violations = Vec::new();

@@ -21,12 +21,12 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use blake3::Hash;
+use kvstore_structures::{Caller, ROOT_NAME};
 use kvstore_types::Timestamp;
 use tokio::sync::Mutex;
 
 pub use self::failure::AuthenticationFailure;
 use self::table::{CachedToken, TableState, TokenTable};
-use crate::{Caller, access::caller::ROOT_NAME};
 
 /// How long the cached access document is trusted after it was read.
 pub(crate) const CACHE_TTL: Duration = Duration::from_secs(4);
@@ -217,10 +217,8 @@ impl TokenCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        Permission, PermissionGrant, TokenRecord, TokenSpec,
-        access::access_document::AccessDocument,
-    };
+    use crate::{TokenRecord, TokenSpec, access::access_document::AccessDocument};
+    use kvstore_structures::{Permission, PermissionGrant};
 
     fn document(tokens: &[(&str, Permission)]) -> AccessDocument {
         let record = |(name, permission): &(&str, Permission)| {

@@ -6,13 +6,11 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use blake3::Hash;
+use kvstore_structures::{Caller, Permission, PermissionGrant};
 use kvstore_types::Timestamp;
 
 use super::failure::AuthenticationFailure;
-use crate::{
-    Caller, Permission, PermissionGrant,
-    access::access_document::{AccessDocument, TokenRecord},
-};
+use crate::access::access_document::{AccessDocument, TokenRecord};
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TableState {
@@ -60,7 +58,7 @@ impl TokenTable {
 
             let caller = match previous.by_hash.get(hash.as_bytes()) {
                 Some(cached) if cached.record == *record => Arc::clone(&cached.caller),
-                _ => Arc::new(Caller::from_token(record, record.grants())),
+                _ => Arc::new(record.caller(record.grants())),
             };
             by_hash.insert(*hash.as_bytes(), CachedToken { record: record.clone(), caller });
         }
@@ -80,8 +78,7 @@ impl TokenTable {
                 record.grants().iter().any(|grant| grant.rights.contains(&Permission::Metrics));
             if has_metrics && let Ok(hash) = Hash::from_hex(&record.hash) {
                 let grants = vec![PermissionGrant::unscoped(&[Permission::Metrics])];
-                metrics_callers
-                    .insert(*hash.as_bytes(), Arc::new(Caller::from_token(record, grants)));
+                metrics_callers.insert(*hash.as_bytes(), Arc::new(record.caller(grants)));
             }
         }
 

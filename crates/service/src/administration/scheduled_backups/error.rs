@@ -3,8 +3,7 @@
 use std::io::ErrorKind;
 
 use kvstore_storage::{BackupCollection, BackupError};
-
-use crate::ServiceError;
+use kvstore_structures::ServiceError;
 
 /// The reason why a scheduled backup failed.
 #[derive(Debug, thiserror::Error)]

@@ -3,11 +3,14 @@
 
 use std::sync::Arc;
 
+use kvstore_structures::{
+    Caller, Collection, CollectionSize, GroupsSize, ServiceError, TransactionView, ViewError,
+};
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, escape};
 
 use crate::{
-    Caller, ServiceError, Session, TransactionView, ViewError,
-    collections::{Collection, CollectionSize, GroupsSize, is_hash_head},
+    Session,
+    collections::is_hash_head,
     limits::{UNLIMITED_RETRIES, USAGE_GROUPS_MAX, USAGE_HEADS_PER_READ, USAGE_SAMPLE_BYTES},
 };
 

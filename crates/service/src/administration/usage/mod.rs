@@ -7,13 +7,11 @@
 mod collection_sizes;
 mod report;
 
+use kvstore_structures::{Permission, ServiceError, read_page, record_sizes};
 use kvstore_types::{Consistency, Entry, Key, KeyRange, Page, Projection, RangeQuery};
 
 pub use self::report::{KeyUsage, UsagePage, UsageTotals};
-use crate::{
-    Permission, ServiceError, Session, entries::read_range::page::read_page,
-    redis::name_reads::record_sizes,
-};
+use crate::Session;
 
 impl Session<'_> {
     /// Measures the next page of those keys with `prefix` that the caller may read. A folder ends

@@ -1,13 +1,11 @@
 //! The report on the space that one page of keys uses: totals, folders, and rankings of the largest
 //! and most active keys.
 
+use kvstore_structures::CollectionSize;
 use kvstore_types::{CollectionKind, Entry, Key, MediaType, Timestamp};
 
 use super::collection_sizes::CollectionSizes;
-use crate::{
-    collections::CollectionSize,
-    limits::{USAGE_ACTIVE_LENGTH_MIN, USAGE_RANKED_KEYS_MAX},
-};
+use crate::limits::{USAGE_ACTIVE_LENGTH_MIN, USAGE_RANKED_KEYS_MAX};
 
 #[derive(Debug, Default)]
 #[non_exhaustive]

@@ -4,10 +4,10 @@
 //! A change of a paged [collection](crate::collections) writes both its head and some of its parts.
 
 use kvstore_storage::{Store, StoreError};
+use kvstore_structures::part_keys::{LIBRARIES_KEY, is_part, is_staged_head};
 use kvstore_types::{Consistency, Timestamp, WriteBatch};
 
 use super::key_change::{Comparison, KeyChange};
-use crate::collections::{LIBRARIES_KEY, is_part, is_staged_head};
 
 pub(super) enum BatchComparison {
     Changes(BatchChanges),

@@ -7,13 +7,11 @@
 
 use std::borrow::Cow;
 
+use kvstore_structures::{limits::INLINE_READ_BYTES_MAX, part_keys::is_part};
 use kvstore_types::{CollectionKind, Mutation, Timestamp, WriteBatch};
 
 use super::key_change::KeyChange;
-use crate::{
-    collections::is_part,
-    limits::{INLINE_READ_BYTES_MAX, LIBRARY_WRITE_BYTES_MAX},
-};
+use crate::limits::LIBRARY_WRITE_BYTES_MAX;
 
 /// A Sidekiq job of up to this age is assumed to come from a producer.
 const NEW_JOB_SECONDS_MAX: u64 = 1;

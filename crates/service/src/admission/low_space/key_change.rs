@@ -2,16 +2,14 @@
 //! policy uses the result to accept the writes that help to drain a job queue.
 
 use kvstore_storage::{Store, StoreError};
+use kvstore_structures::messages;
 use kvstore_types::{
     CollectionKind, Condition, Consistency, Edit, Entry, Item, Key, Mutation, Projection,
     Timestamp, Value,
 };
 
 use super::key_contents::KeyContents;
-use crate::{
-    change_feed::messages,
-    limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX},
-};
+use crate::limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX};
 
 pub(super) enum Comparison {
     Changed(KeyChange),

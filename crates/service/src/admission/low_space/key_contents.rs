@@ -1,9 +1,8 @@
 //! Estimates the size and the type of a key's value, for the policy that applies on a nearly full
 //! disk. For a paged [collection](crate::collections), the size comes from its head.
 
+use kvstore_structures::CollectionSize;
 use kvstore_types::{CollectionKind, Entry, Item, MediaType};
-
-use crate::collections::CollectionSize;
 
 /// The approximate size of an entry's metadata.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;

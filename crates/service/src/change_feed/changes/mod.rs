@@ -28,12 +28,13 @@ mod watch;
 use std::time::Duration;
 
 use kvstore_storage::{ReservedRead, StoreError};
+use kvstore_structures::{ServiceError, read_page};
 use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, KeyRange, KnownKeys, RangeQuery};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 pub use self::page::{ChangesPage, ChangesQuery};
-use crate::{Service, ServiceError, entries::read_range::page::read_page};
+use crate::Service;
 
 /// A client's subscription to the change feed.
 pub struct Watcher {

@@ -7,15 +7,12 @@
 use std::time::Duration;
 
 use kvstore_storage::ReservedRead;
+use kvstore_structures::{ServiceError, messages, part_keys::is_part};
 use kvstore_types::{ChangeEvent, ChangesCursor, FeedPage, FeedQuery};
 use tokio::time::Instant;
 
 use super::{ChangesQuery, Watcher};
-use crate::{
-    ServiceError,
-    change_feed::messages,
-    collections::{AssembledPage, WatchedDocuments, is_part},
-};
+use crate::collections::{AssembledPage, WatchedDocuments};
 
 /// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
 /// budget.

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_structures::{Caller, Permission, ServiceError, messages};
 use kvstore_types::{ChangesCursor, KeyRange, KnownKeys, Projection, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::{ChangesQuery, Watcher};
-use crate::{
-    Caller, Permission, ResourceDemand, Service, ServiceError, Session, change_feed::messages,
-};
+use crate::{ResourceDemand, Service, Session};
 
 impl Session<'_> {
     /// Creates a watcher for the change feed. Set `waits` if the client will wait for new changes.
@@ -46,7 +45,7 @@ impl Session<'_> {
     }
 
     /// Starts one watcher for the messages of all channels. Pass its events to
-    /// [`Channel::messages`](crate::Channel::messages). It checks no permissions, so the protocol
+    /// [`Channel::messages`](kvstore_structures::Channel::messages). It checks no permissions, so the protocol
     /// must call [`Caller::may_read`] for each client that receives a message.
     ///
     /// # Errors

@@ -1,16 +1,10 @@
 //! Decodes the JSON elements of an HTTP append, and adds each of them to a collection.
 
+use kvstore_structures::{
+    Collection, Element, FieldTtl, ServiceError, TransactionView, ViewError, format_stream_id,
+};
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
-
-use crate::{
-    ServiceError, TransactionView, ViewError,
-    collections::{
-        collection::Collection,
-        element::{Element, format_stream_id},
-        field_ttls::FieldTtl,
-    },
-};
 
 #[derive(Clone, Copy)]
 pub(super) enum ListEnd {

@@ -3,11 +3,10 @@
 //! because a transaction shares its batch with other requests.
 
 use bytes::Bytes;
-use kvstore_types::{Key, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
-
-use crate::{
-    ServiceError, TransactionView, ViewError, collections::part_keys::idempotency_record_key,
+use kvstore_structures::{
+    ServiceError, TransactionView, ViewError, part_keys::idempotency_record_key,
 };
+use kvstore_types::{Key, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 /// The result of looking up an append's idempotency key.
 pub(super) enum Attempt {

@@ -9,6 +9,10 @@ pub(super) mod request;
 mod routing;
 pub(super) mod staging;
 
+use kvstore_structures::{
+    Collection, DEFAULT_SEQUENCE, DeletionAudit, Element, MemberUse, Permission, ServiceError,
+    TransactionView, ViewError, has_members, parse_stream_id, part_keys::staged_head_key,
+};
 use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -19,16 +23,7 @@ use self::{
     request::{AppendElements, AppendExtras, AppendOutcome},
     staging::AppendStage,
 };
-use super::{
-    collection::Collection,
-    element::{DEFAULT_SEQUENCE, Element, has_members, parse_stream_id},
-    paged::prefetch::MemberUse,
-    part_keys::staged_head_key,
-};
-use crate::{
-    DeletionAudit, Permission, ServiceError, TransactionView, ViewError,
-    limits::{APPEND_OVERHEAD_BYTES_MAX, STAGED_COLLECTION_SECONDS},
-};
+use crate::limits::{APPEND_OVERHEAD_BYTES_MAX, STAGED_COLLECTION_SECONDS};
 
 /// The value of `AppendStep::ttl_code` that clears the expiry. No TTL has this code.
 const NO_TTL_CODE: u64 = 0;

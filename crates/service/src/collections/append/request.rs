@@ -1,11 +1,11 @@
 //! The request and the outcome of an append, which adds elements to a collection over HTTP.
 
+use kvstore_structures::{Element, LongName};
 use kvstore_types::{CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, RequestHash};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::staging::AppendStage;
-use crate::{LongName, collections::element::Element};
 
 /// A request to add elements to a collection, which is created if it does not exist.
 #[derive(Debug, Clone)]

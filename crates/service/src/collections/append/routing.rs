@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, RejectionReason};
+use kvstore_structures::{Caller, DeletionAudit, Element, Permission, ServiceError};
 use kvstore_types::{CollectionKind, Expiry, ForwardId, Key, Receipt, Ttl};
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +16,7 @@ use super::{
     elements::split_elements,
     request::{AppendElements, AppendExtras, AppendOutcome},
 };
-use crate::{
-    Caller, DeletionAudit, Permission, Service, ServiceError, Session,
-    collections::element::Element,
-};
+use crate::{Service, Session};
 
 impl Session<'_> {
     /// Adds elements to a collection.

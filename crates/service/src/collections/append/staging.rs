@@ -6,12 +6,11 @@
 //! Each request with `AppendStage::Build` appends to the hidden key. The request with
 //! `AppendStage::Commit` moves that collection to the real key, and then appends its own elements.
 
-use kvstore_types::{CollectionKind, Key, Projection};
-
-use crate::{
-    ServiceError, TransactionValue, TransactionView, ViewError,
-    collections::{collection::Collection, part_keys::staged_head_key},
+use kvstore_structures::{
+    Collection, ServiceError, TransactionValue, TransactionView, ViewError,
+    part_keys::staged_head_key,
 };
+use kvstore_types::{CollectionKind, Key, Projection};
 
 /// The use of a staged collection by an append. The client chooses the ID.
 #[derive(Debug, Clone)]

@@ -8,10 +8,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use kvstore_structures::ServiceError;
 use kvstore_types::{ChangeEvent, Consistency, Entry, FeedQuery, Key, limits::PAGE_BYTES_MAX};
 
 use super::{cannot_be_assembled, is_hash_head};
-use crate::{Service, ServiceError};
+use crate::Service;
 
 pub(crate) enum AssembledPage {
     Events(Vec<ChangeEvent>),

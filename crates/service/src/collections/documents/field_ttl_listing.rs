@@ -1,13 +1,11 @@
 //! Lists a hash for a client that wants to see field TTLs, which a document cannot show. A hash in
 //! which a field has a TTL is listed as its head. Any other hash is listed as its document.
 
+use kvstore_structures::{HeadBody, HeadExpiry, ServiceError};
 use kvstore_types::{CollectionKind, Consistency, Entry, Projection};
 
 use super::{VisibleEntry, decode_hash_head, listing::FieldTtlListing, live_read::LiveRead};
-use crate::{
-    Service, ServiceError,
-    collections::head::{HeadBody, expiry::HeadExpiry},
-};
+use crate::Service;
 
 /// What a head shows about the TTLs of its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]

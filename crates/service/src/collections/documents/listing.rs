@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
+use kvstore_structures::{HeadExpiry, ServiceError};
 use kvstore_types::{Consistency, Entry, Key, Projection, limits::PAGE_BYTES_MAX};
 
 use super::{VisibleEntry, cannot_be_assembled, is_hash_head};
-use crate::{
-    Service, ServiceError, collections::head::expiry::HeadExpiry, limits::DOCUMENT_PAGE_MS_MAX,
-};
+use crate::{Service, limits::DOCUMENT_PAGE_MS_MAX};
 
 /// The form in which a listing returns a hash that has field TTLs.
 #[derive(Clone, Copy, PartialEq, Eq)]

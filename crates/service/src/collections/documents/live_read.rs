@@ -1,17 +1,17 @@
 //! Reads a hash without the fields that have expired but are still stored. The result then depends
 //! on the time as well as on the revision, so a client must not cache it.
 
+use kvstore_structures::{Collection, TransactionView, ViewError};
 use kvstore_types::{CollectionKind, Consistency, Entry, Header, Key, Projection};
 
 use super::{VisibleEntry, as_document, is_hash_head, listing::FieldTtlListing};
-use crate::{TransactionView, ViewError, collections::collection::Collection};
 
 #[derive(Clone)]
 pub(super) struct LiveRead {
     pub(super) key: Key,
     pub(super) projection: Projection,
     pub(super) form: FieldTtlListing,
-    /// A stale read does not [confirm](crate::collections::field_ttls::expiry) an expiry, so it
+    /// A stale read does not confirm an expiry, so it
     /// never needs a commit.
     pub(super) consistency: Consistency,
 }

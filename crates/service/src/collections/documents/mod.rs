@@ -25,16 +25,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
+use kvstore_structures::{
+    Caller, Collection, CollectionHead, HeadBody, HeadExpiry, ServiceError, TransactionView,
+    ViewError, write_json_string,
+};
 use kvstore_types::{CollectionKind, Consistency, Entry, Header, Key, MediaType, Projection};
 
 use self::{listing::FieldTtlListing, live_read::LiveRead};
-use super::{
-    collection::Collection,
-    element::write_json_string,
-    head::{CollectionHead, HeadBody, expiry::HeadExpiry},
-};
 use crate::{
-    Caller, Service, ServiceError, TransactionView, ViewError,
+    Service,
     limits::{DOCUMENT_ATTEMPTS_MAX, UNLIMITED_RETRIES},
 };
 

@@ -7,13 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::StoreError;
+use kvstore_structures::{Caller, CollectionHead, ServiceError, part_keys::TreeId};
 use kvstore_types::{CollectionKind, Entry, Key, MediaType, Projection};
 
-use crate::{
-    Caller, Service, ServiceError,
-    collections::{head::CollectionHead, part_keys::TreeId},
-    limits::SMALL_TRANSACTION_STEPS,
-};
+use crate::{Service, limits::SMALL_TRANSACTION_STEPS};
 
 pub(super) struct OwnerRecord {
     pub(super) entry: Entry,

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use kvstore_structures::ServiceError;
 use kvstore_types::{Entry, Revision, Timestamp};
 use tokio::time::Instant;
 
-use crate::{Service, ServiceError, limits::COMMIT_DELAY_SECONDS_MAX};
+use crate::{Service, limits::COMMIT_DELAY_SECONDS_MAX};
 
 /// The facts about a round that decide whether the next one is needed.
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,6 +1,6 @@
 //! The garbage collector, which deletes the trees that no head names anymore.
 //!
-//! Each round lists the [owner records](super::owner_records), checks their heads (`dead_trees.rs`)
+//! Each round lists the owner records of all trees, checks their heads (`dead_trees.rs`)
 //! and deletes the dead trees (`tree_deletion.rs`). To limit its load, the collector pauses after
 //! each page of checks, and after each batch of deletions, for as long as that step took. It pauses
 //! much longer after a page without a dead tree. It has no fixed rate limit, because a fast writer
@@ -12,6 +12,7 @@ mod tree_deletion;
 
 use futures_util::{StreamExt as _, stream};
 use kvstore_storage::{StoreError, job_health};
+use kvstore_structures::{ServiceError, limits::RETAINED_READ_KEYS_MAX, part_keys::owner_keys};
 use kvstore_types::{Consistency, Entry, Key, RangeQuery};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep};
@@ -21,10 +22,9 @@ use self::{
     idle_rounds::{IdleRounds, RoundSummary},
     tree_deletion::DELETED_PARTS,
 };
-use super::part_keys::owner_keys;
 use crate::{
-    Service, ServiceError,
-    limits::{COLLECTED_TREES_MAX, COLLECTOR_REST_FACTOR, RETAINED_READ_KEYS_MAX},
+    Service,
+    limits::{COLLECTED_TREES_MAX, COLLECTOR_REST_FACTOR},
 };
 
 const JOB: &str = "delete the elements of deleted collections";
@@ -67,7 +67,7 @@ impl Service {
 
         let mut rounds = IdleRounds::default();
         loop {
-            sleep(self.collections.collect_every).await;
+            sleep(self.views.collections.collect_every).await;
             let round = self.run_collector_round(COLLECTOR_REST_FACTOR);
             job_health::record(JOB, &rounds.run_if_needed(self, round).await);
         }
@@ -107,7 +107,7 @@ impl Service {
                 break;
             }
             query.after = page.next;
-            sleep(pause.min(self.collections.collect_every)).await;
+            sleep(pause.min(self.views.collections.collect_every)).await;
         }
 
         round.publish_backlog();

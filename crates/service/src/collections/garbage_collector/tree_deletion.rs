@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_structures::ServiceError;
 use kvstore_types::{
     Condition, Consistency, Entry, Item, Mutation, Projection, RangeQuery, WriteBatch,
 };
@@ -15,7 +16,7 @@ use metrics::counter;
 use tokio::time::{Instant, sleep};
 
 use super::dead_trees::tree_of;
-use crate::{Service, ServiceError, limits::COLLECTED_PARTS_MAX, service::BatchWriteOutcome};
+use crate::{Service, limits::COLLECTED_PARTS_MAX, service::BatchWriteOutcome};
 
 pub(super) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
 

@@ -1,12 +1,10 @@
 //! Collects the elements of one page as a JSON array, for an HTTP response.
 
+use kvstore_structures::{Collection, Element};
 use kvstore_types::{CollectionKind, Timestamp};
 
 use super::request::ElementsQuery;
-use crate::{
-    collections::{collection::Collection, element::Element},
-    limits::ELEMENTS_PAGE_BYTES_MAX,
-};
+use crate::limits::ELEMENTS_PAGE_BYTES_MAX;
 
 pub(super) struct PageContents {
     /// A JSON array without its closing bracket.

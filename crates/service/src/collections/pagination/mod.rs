@@ -12,6 +12,10 @@ pub(super) mod request;
 
 use std::sync::Arc;
 
+use kvstore_structures::{
+    Caller, Collection, GroupCursor, Permission, ServiceError, TransactionView, ViewError,
+    format_stream_id,
+};
 use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 
 use self::{
@@ -19,13 +23,7 @@ use self::{
     reader::PageReader,
     request::{ElementsOutcome, ElementsPage, ElementsQuery},
 };
-use super::{
-    collection::Collection, element::format_stream_id, groups::export_cursor::GroupCursor,
-};
-use crate::{
-    Caller, Permission, ServiceError, Session, TransactionView, ViewError,
-    limits::UNLIMITED_RETRIES,
-};
+use crate::{Session, limits::UNLIMITED_RETRIES};
 
 impl Session<'_> {
     /// Reads a page of the elements of a collection.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::{TransactionView, ViewError, collections::collection::Collection};
+use kvstore_structures::{Collection, TransactionView, ViewError};
 
 pub(super) struct Positions<'a> {
     pub(super) collection: &'a Collection,

@@ -1,6 +1,9 @@
 //! Reads the elements of one page from a cursor on, and builds the cursor of the next page.
 //! `cursor.rs` describes the forms of cursors.
 
+use kvstore_structures::{
+    Collection, END_OF_SCAN, START_OF_SCAN, TransactionView, ViewError, cursor_of, part_keys::hash,
+};
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::{
@@ -8,14 +11,6 @@ use super::{
     cursor::{ElementCursor, cursor_prefix},
     positions::Positions,
     request::ElementsQuery,
-};
-use crate::{
-    TransactionView, ViewError,
-    collections::{
-        collection::Collection,
-        paged::scan_cursor::{END_OF_SCAN, START_OF_SCAN, cursor_of},
-        part_keys::hash,
-    },
 };
 
 pub(super) struct PageReader<'a> {

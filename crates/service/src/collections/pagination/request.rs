@@ -1,9 +1,8 @@
 //! The request for a page of a collection's elements over HTTP, and its result.
 
 use bytes::Bytes;
+use kvstore_structures::{Element, json_chunks};
 use kvstore_types::{CollectionKind, GroupRecord};
-
-use crate::collections::element::{Element, json_chunks::json_chunks};
 
 /// A request for a page of elements.
 #[derive(Debug, Clone)]

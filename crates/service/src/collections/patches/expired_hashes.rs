@@ -11,6 +11,10 @@
 use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_structures::{
+    Collection, ServiceError,
+    limits::{INLINE_HEAD_BYTES_MAX, RETAINED_READ_KEYS_MAX},
+};
 use kvstore_types::{
     Applied, CollectionKind, Condition, Consistency, Edit, Entry, Expiry, FailedCondition,
     FailedPatch, Item, Key, Kind, Mutation, Patch, PatchError, Revision, WriteBatch,
@@ -18,12 +22,9 @@ use kvstore_types::{
 
 use super::merged_batch::with_items;
 use crate::{
-    ServiceError, Session,
-    collections::{collection::Collection, documents::is_hash_head},
-    limits::{
-        DOCUMENT_ATTEMPTS_MAX, EXPIRING_HEAD_BYTES_MIN, INLINE_HEAD_BYTES_MAX,
-        RETAINED_READ_KEYS_MAX,
-    },
+    Session,
+    collections::documents::is_hash_head,
+    limits::{DOCUMENT_ATTEMPTS_MAX, EXPIRING_HEAD_BYTES_MIN},
     service::BatchWriteOutcome,
 };
 

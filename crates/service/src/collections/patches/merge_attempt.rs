@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::SpaceClass;
+use kvstore_structures::ServiceError;
 use kvstore_types::{
     Consistency, FailedPatch, Item, Key, MediaType, Mutation, PatchError, Projection, WriteBatch,
 };
@@ -16,8 +17,8 @@ use super::{
     patch_hash::{PatchOutcome, patch_hash},
 };
 use crate::{
-    Service, ServiceError, TransactionManager, collections::documents::is_hash_head,
-    service::BatchWriteOutcome, transactions::leader_locks::LeaderLocks,
+    Service, TransactionManager, collections::documents::is_hash_head, service::BatchWriteOutcome,
+    transactions::leader_locks::LeaderLocks,
 };
 
 pub(super) enum MergeAttempt {

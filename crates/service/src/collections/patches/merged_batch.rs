@@ -1,13 +1,13 @@
 //! Builds a copy of a batch in which the patches of paged hashes are replaced with their results,
 //! and reports its outcome as that of the original batch.
 
+use kvstore_structures::ServiceError;
 use kvstore_types::{
     Applied, Condition, Expiry, Item, Mutation, Revision, Value, WriteBatch,
     limits::BATCH_ITEMS_MAX,
 };
 
 use super::patch_hash::PatchedHash;
-use crate::ServiceError;
 
 /// A copy of a batch, in which the patches of paged hashes are replaced with their results.
 pub(super) struct MergedBatch {

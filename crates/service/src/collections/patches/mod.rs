@@ -16,13 +16,14 @@ mod patch_hash;
 use std::{sync::Arc, time::Instant};
 
 use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_structures::ServiceError;
 use kvstore_types::{
     Applied, CollectionKind, Consistency, Entry, FailedPatch, PatchError, Value, WriteBatch,
 };
 
 use self::merge_attempt::{LockScope, MergeAttempt};
 use super::documents::is_hash_head;
-use crate::{Service, ServiceError, Session, service::BatchWriteOutcome};
+use crate::{Service, Session, service::BatchWriteOutcome};
 
 impl Session<'_> {
     /// Writes a batch that may contain patches.

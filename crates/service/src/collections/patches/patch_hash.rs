@@ -5,18 +5,12 @@
 
 use bytes::Bytes;
 use indexmap::IndexMap;
+use kvstore_structures::{
+    Collection, FieldTtl, MemberUse, SavedForm, ServiceError, TransactionView, ViewError,
+};
 use kvstore_types::{
     CollectionKind, Edit, Item, Key, MediaType, Patch, PatchError, Value, escape,
     limits::BATCH_ITEMS_MAX,
-};
-
-use crate::{
-    ServiceError, TransactionView, ViewError,
-    collections::{
-        collection::{Collection, SavedForm},
-        field_ttls::FieldTtl,
-        paged::prefetch::MemberUse,
-    },
 };
 
 /// The result of a patch.

@@ -1,8 +1,8 @@
 //! The background task that deletes the expired fields of hashes.
-//! [`field_ttls`](super::field_ttls) describes the steps that lead here.
+//! `collections/field_ttls/` in `kvstore-structures` describes the steps that lead here.
 //!
 //! This file starts a round every `RECLAIM_INTERVAL_MS`, or less often on a busy store. The round
-//! (`round.rs`) lists the due [reminders](super::field_ttls::reminders) in pages, whose length
+//! (`round.rs`) lists the due reminders in pages, whose length
 //! `pace.rs` chooses. It runs one transaction (`transaction.rs`) for each reminder.
 //!
 //! In a cluster only the leader runs the task. On PostgreSQL every node does, and the conditions of
@@ -15,15 +15,12 @@ mod transaction;
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use kvstore_storage::{ConfirmedTime, job_health};
+use kvstore_structures::{FieldDeadline, part_keys::reminder_keys_until, take_passed_deadline};
 use kvstore_types::{Consistency, RangeQuery};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::round::{EXPIRED_FIELDS, reclaimed_fields};
-use super::{
-    element::deadline::FieldDeadline, field_ttls::new_deadlines::take_passed_deadline,
-    part_keys::reminder_keys_until,
-};
 use crate::{
     Service,
     limits::{RECLAIM_BUSY_INTERVALS_MAX, RECLAIM_BUSY_WRITES_MIN, RECLAIM_INTERVAL_MS},
@@ -111,7 +108,7 @@ impl Service {
 
             let started = Instant::now();
             let confirmed = self.store.confirmed_time();
-            let since = progress.begin_round(confirmed, self.collections.collect_every);
+            let since = progress.begin_round(confirmed, self.views.collections.collect_every);
 
             let reclaimed_before = reclaimed_fields();
             let result = progress.report_delay_during(self.reclaim_fields(since)).await;

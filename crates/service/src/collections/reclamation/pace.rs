@@ -7,13 +7,10 @@
 //! that expire at once delay the clients of a quiet node only a little.
 
 use kvstore_storage::Budget;
+use kvstore_structures::new_deadline_count;
 
-use crate::{
-    collections::field_ttls::new_deadlines::new_deadline_count,
-    limits::{
-        RECLAIM_MEMORY_BYTES, REMINDERS_PER_DEADLINE, REMINDERS_PER_PAGE_MAX,
-        REMINDERS_PER_PAGE_MIN,
-    },
+use crate::limits::{
+    RECLAIM_MEMORY_BYTES, REMINDERS_PER_DEADLINE, REMINDERS_PER_PAGE_MAX, REMINDERS_PER_PAGE_MIN,
 };
 
 pub(super) struct ReclaimPace {

@@ -14,6 +14,10 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_storage::{ConfirmedTime, RejectionReason, SkippedTime, StoreError};
+use kvstore_structures::{
+    Caller, FieldDeadline, ServiceError,
+    part_keys::{reminder_key, reminder_keys_until},
+};
 use kvstore_types::{Consistency, Entry, Key, RangeQuery, Timestamp};
 use metrics::counter;
 use tokio::task::JoinSet;
@@ -23,11 +27,7 @@ use super::{
     transaction::{ReclaimTransaction, Reclaimed},
 };
 use crate::{
-    Caller, Service, ServiceError,
-    collections::{
-        element::deadline::FieldDeadline,
-        part_keys::{reminder_key, reminder_keys_until},
-    },
+    Service,
     limits::{
         RECLAIM_MEMORY_BYTES, RECLAIM_OVERLAP_MS, RECLAIMED_FIELDS_MAX,
         RECLAIMED_FIELDS_PER_PAGE_MAX, REMINDERS_PER_TASK, SMALL_TRANSACTION_STEPS,

@@ -1,11 +1,7 @@
 //! The transaction that handles one reminder, by removing expired fields from its hash.
 
+use kvstore_structures::{Collection, TransactionView, ViewError, rank_count};
 use kvstore_types::{CollectionKind, Key};
-
-use crate::{
-    TransactionView, ViewError,
-    collections::{collection::Collection, field_ttls::expiry::rank_count},
-};
 
 /// The handling of one reminder.
 pub(super) struct ReclaimTransaction {

@@ -10,10 +10,11 @@
 use std::time::Instant;
 
 use kvstore_storage::{Reservation, ReservedRead};
+use kvstore_structures::{Permission, ServiceError, read_page};
 use kvstore_types::{Consistency, Entry, Key, KeyFilter, Projection, RangeQuery};
 
 use super::prefix_cursor::{common_prefix, cursor_after, expand_cursor};
-use crate::{Permission, ServiceError, Session, entries::read_range::page::read_page};
+use crate::Session;
 
 /// The parameters of a listing with a delimiter.
 #[derive(Debug, Clone)]

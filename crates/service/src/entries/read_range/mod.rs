@@ -2,16 +2,14 @@
 
 pub(crate) mod delimited;
 mod names;
-pub(crate) mod page;
 mod prefix_cursor;
 pub(crate) mod previews;
-mod sides;
 
 use kvstore_storage::{Reservation, ReservedRead};
+use kvstore_structures::{Permission, ServiceError, read_page};
 use kvstore_types::{Consistency, Page, Projection, RangeQuery};
 
-use self::page::read_page;
-use crate::{Permission, ServiceError, Session, collections::FieldTtlListing};
+use crate::{Session, collections::FieldTtlListing};
 
 /// A page and its memory reservation.
 #[derive(Debug)]

@@ -2,11 +2,10 @@
 //! shortened, and the original is stored in a separate record.
 
 use bytes::Bytes;
+use kvstore_structures::{ServiceError, read_names};
 use kvstore_types::{Consistency, Key, Page};
 
-use crate::{
-    Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX, redis::name_reads::read_names,
-};
+use crate::{Service, Session, limits::PAGE_NAME_BYTES_MAX};
 
 impl Session<'_> {
     /// Returns the original Redis names of the keys on a page. If the names are large, this shortens

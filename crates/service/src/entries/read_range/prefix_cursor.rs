@@ -4,9 +4,8 @@
 //! which keeps it short for the client. Before the next read, `expand_cursor` pads it to the
 //! maximum key length, so that the read skips every key under `a/`.
 
+use kvstore_structures::ServiceError;
 use kvstore_types::{Key, limits::KEY_CHARS_MAX};
-
-use crate::ServiceError;
 
 /// Returns the part of `key` up to and including the first delimiter after `prefix`, if more
 /// characters follow it.

@@ -6,16 +6,13 @@
 
 use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
+use kvstore_structures::{CollectionSize, Permission, ServiceError};
 use kvstore_types::{
     Consistency, Entry, Key,
     limits::{PAGE_BYTES_MAX, PREVIEWED_VALUE_BYTES_LIMIT, READ_KEYS_MAX},
 };
 
-use crate::{
-    Permission, ServiceError, Session,
-    collections::{CollectionSize, is_hash_head},
-    limits::PREVIEWS_READ_BYTES_MAX,
-};
+use crate::{Session, collections::is_hash_head, limits::PREVIEWS_READ_BYTES_MAX};
 
 /// A page whose entries contain previews instead of their full values.
 #[derive(Debug)]

@@ -6,6 +6,10 @@ use std::{sync::Arc, time::Instant};
 
 use foldhash::HashSet;
 use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_structures::{
+    Caller, CheckedPages, EarlierReads, PendingCommit, ReadBarrier, ServiceError, TransactionView,
+    read_concurrently,
+};
 use kvstore_types::{Applied, Consistency, Key, Mutation, WriteBatch};
 use tokio::runtime::Handle;
 
@@ -18,17 +22,13 @@ use super::{
     pipeline_reads::read_limited,
 };
 use crate::{
-    Caller, ServiceError,
     admission::low_space::SpaceClaim,
-    collections::CheckedPages,
     service::BatchWriteOutcome,
     transactions::{
-        concurrent_reads::read_concurrently,
         key_locks::LockRequest,
         spec::ReadRequirement,
         threads::{ThreadPermit, ThreadPool, ThreadPools},
         transaction::{AttemptOutcome, BoxedTransaction, GroupKind, SchedulingMode},
-        view::{EarlierReads, PendingCommit, ReadBarrier, TransactionView},
     },
 };
 

@@ -5,15 +5,11 @@
 use std::time::Instant;
 
 use kvstore_storage::Reservation;
+use kvstore_structures::{GuessedRun, TransactionView, Verification};
 
 use super::attempt::ReadSource;
 use crate::{
-    Service,
-    limits::SLOW_GUESSED_RUN_DIVISOR,
-    transactions::{
-        transaction::BoxedTransaction,
-        view::{GuessedRun, TransactionView, Verification},
-    },
+    Service, limits::SLOW_GUESSED_RUN_DIVISOR, transactions::transaction::BoxedTransaction,
 };
 
 /// Lets a group with scripts guess, unless one of its transactions has stopped doing so. Returns the

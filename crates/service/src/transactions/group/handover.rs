@@ -11,9 +11,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kvstore_structures::{CheckedPages, CommittedPages};
 use kvstore_types::{Applied, CommitHold, WriteBatch};
-
-use crate::collections::{CheckedPages, CommittedPages};
 
 #[derive(Default)]
 pub(super) struct Handover {

@@ -3,9 +3,8 @@
 
 use futures_util::future::join_all;
 use kvstore_storage::{Reservation, Store, StoreError};
+use kvstore_structures::read_concurrently;
 use kvstore_types::{Consistency, Entry, Key, Projection, limits::READ_KEYS_MAX};
-
-use crate::transactions::concurrent_reads::read_concurrently;
 
 /// Passes each key's entry to `on_entry`, in any order. Keys whose values are needed must come
 /// first. Returns the reservations of the values that do not carry their own.

@@ -8,17 +8,13 @@
 
 use foldhash::HashSet;
 use kvstore_storage::RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
+use kvstore_structures::{Caller, CheckedPages, ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{Consistency, Item, Key, Mutation, WriteBatch, limits::READ_KEYS_MAX};
 
 use super::{
     TransactionGroup,
     attempt::{ReadSource, Verdict},
     declared_keys::declared_reads,
-};
-use crate::{
-    Caller, ServiceError,
-    collections::CheckedPages,
-    transactions::view::{ReadBarrier, TransactionView},
 };
 
 impl TransactionGroup {

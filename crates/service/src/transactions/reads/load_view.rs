@@ -1,15 +1,13 @@
 //! Loads the keys that a read without locks names in advance.
 
 use kvstore_storage::{Destination, StoreError};
+use kvstore_structures::{ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{Consistency, Key, Projection, limits::READ_KEYS_MAX};
 use smallvec::SmallVec;
 
 use crate::{
-    Service, ServiceError, Session,
-    transactions::{
-        spec::{DeclaredKeys, ReadRequirement},
-        view::{ReadBarrier, TransactionView},
-    },
+    Service, Session,
+    transactions::spec::{DeclaredKeys, ReadRequirement},
 };
 
 /// The distinct keys of a read.

@@ -13,15 +13,13 @@ mod on_thread;
 
 use std::sync::Arc;
 
+use kvstore_structures::{AwaitedPart, ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{Consistency, limits::READ_KEYS_MAX};
 
 use self::on_thread::read_on_thread;
-use super::{
-    threads::ReadPool,
-    view::{AwaitedPart, ReadBarrier, TransactionView},
-};
+use super::threads::ReadPool;
 use crate::{
-    ServiceError, Session,
+    Session,
     limits::{INLINE_READ_ATTEMPTS_MAX, UNLIMITED_RETRIES},
 };
 

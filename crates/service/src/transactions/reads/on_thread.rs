@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use kvstore_storage::RejectionReason;
+use kvstore_structures::{
+    Caller, Interruption, ReadBarrier, ServiceError, TransactionView, ViewError,
+};
 use kvstore_types::{Entry, Key, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    Caller, Service, ServiceError,
+    Service,
     transactions::{
         manager::TransactionManager,
         spec::TransactionSpec,
         threads::{ReadPool, ThreadPermit},
         transaction::SchedulingMode,
-        view::{Interruption, ReadBarrier, TransactionView, ViewError},
     },
 };
 

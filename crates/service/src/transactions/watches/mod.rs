@@ -18,14 +18,14 @@ use std::{
 };
 
 use kvstore_storage::{Store, StoreError};
+use kvstore_structures::{
+    Permission, ServiceError, TransactionView, ViewError, messages, read_concurrently,
+};
 use kvstore_types::{Consistency, Key, Projection, Revision, Timestamp};
 use tokio::sync::Mutex;
 
 pub(super) use self::watched_keys::WatchedKeys;
-use super::concurrent_reads::read_concurrently;
-use crate::{
-    Permission, ServiceError, Session, change_feed::messages, limits::WATCH_FEED_INTERVAL,
-};
+use crate::{Session, limits::WATCH_FEED_INTERVAL};
 
 type KeyRevisions = Vec<(Key, Option<Revision>)>;
 
@@ -105,8 +105,11 @@ impl Session<'_> {
 
 impl MissingKeyWatch {
     /// Returns whether a key was written before this call, or whether that can no longer be ruled out.
-    pub(super) async fn has_seen_write(&self) -> Result<bool, StoreError> {
-        self.0.lock().await.has_seen_write().await
+    ///
+    /// # Errors
+    /// See [`TransactionView::wait_for_query`].
+    pub fn has_seen_write(&self, view: &mut TransactionView) -> Result<bool, ViewError> {
+        view.wait_for_query(|| async { self.0.lock().await.has_seen_write().await })
     }
 
     async fn add(&self, keys: &[Key], now: Timestamp) -> Result<(), StoreError> {

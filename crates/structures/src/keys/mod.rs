@@ -1,0 +1,3 @@
+//! Reads keys of any type, as commands must see them.
+
+pub(crate) mod expired_hashes;
