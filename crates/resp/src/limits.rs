@@ -133,12 +133,6 @@ pub(crate) const INLINE_GEO_MEMBERS_MAX: usize = 2_048;
 
 /// The reply for a range of up to this many small elements is built before its memory is reserved.
 pub(crate) const ENCODED_ELEMENTS_MAX: u64 = 256;
-/// A hash of up to this size may be searched as JSON text. A larger hash gets an index of its
-/// fields when it is parsed.
-pub(crate) const PLAIN_HASH_BYTES_MAX: usize = 4 << 10;
-/// A hash that grows large during a pipeline is written, and thereby paged, once it has this many
-/// fields. Until then, its changes may stay in the transaction's hash cache.
-pub(crate) const DEFERRED_FIELDS_MAX: usize = 10_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
 /// more.
 pub(crate) const SCAN_ELEMENTS_MIN: usize = 100;

@@ -81,3 +81,5 @@ pub use transactions::{
     DeclaredKeys, FlushStart, InlineRead, MissingKeyWatch, ReadObstacle, ReadPool, ReadRequirement,
     TransactionManager, TransactionSpec,
 };
+
+pub use kvstore_structures::is_paged_head;

@@ -1,16 +1,52 @@
-//! The view of a transaction, and the data structures that are built on it.
+//! The view of a transaction, and the Redis data structures that are built on it.
+//!
+//! A command is a synchronous function on a [`TransactionView`]. It opens a [`Collection`] or a
+//! [`Hash`], which reads and writes ordinary entries in that view. The view then becomes one batch,
+//! whose conditions require that the entries that were read are unchanged. This crate neither locks,
+//! retries nor commits. The service does that, and knows nothing of the stored forms.
+//!
+//! No layer in this table uses a layer above it:
+//!
+//! | Layer | Contents |
+//! |---|---|
+//! | `transaction.rs` | Running a transaction's closure, and reading a key of any type |
+//! | `hash/` | Hashes, in all three of their stored forms |
+//! | `collections/` | Lists, sets, sorted sets, streams, and the hashes that are not JSON objects |
+//! | `view/` | Pending writes, savepoints, reads from the store, and the conditions of the commit |
+//! | `access/`, `formats/` | The caller's permissions, and the bytes of documents, heads and pages |
+//! | `hidden/` | The keys that clients cannot use, such as those of pages and messages |
+//!
+//! # `ZADD`
+//!
+//! 1. [`Collection::open_for_write`] checks the permission, and decodes the key's value, its *head*.
+//! 2. [`Collection::sort_key_of`] finds the member's old score, in the head of a small set or in an
+//!    index entry of a large one.
+//! 3. [`Collection::set_score`] finds the member's new rank and moves it there. In a large set, that
+//!    writes the changed pages of a B+tree and the index entry to the view.
+//! 4. [`Collection::save`] writes the head, after moving the elements to a tree if they have outgrown
+//!    it.
+//!
+//! # `HSET`
+//!
+//! 1. [`Hash::set_all`] checks the permission, and reads the key's value.
+//! 2. If that is the head of a collection, it takes the steps of `ZADD` with [`Collection::set_field`].
+//! 3. Otherwise it parses the JSON object, and sets the fields there. A very small object is written
+//!    back at once. A larger one stays parsed in the view, where the next command finds it.
+//! 4. [`TransactionView::run_transaction`] finally serializes that object, or converts it to a
+//!    collection if it has become large.
 
 mod access;
 mod collections;
 mod error;
 mod formats;
+mod hash;
 mod hidden;
-mod keys;
 pub mod limits;
 mod rejections;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod view;
 
 pub use access::{
@@ -36,6 +72,7 @@ pub use collections::{
 };
 pub use error::ServiceError;
 pub use formats::{
+    document::json_number,
     element::{
         Element,
         deadline::FieldDeadline,
@@ -47,11 +84,12 @@ pub use formats::{
     },
     head::{
         CollectionHead, HeadBody, StreamCounters, client_heads::check_inline_head,
-        expiry::HeadExpiry, has_field_ttls,
+        expiry::HeadExpiry, has_field_ttls, is_paged_head,
     },
     size::CollectionSize,
     value::{KeyExpiry, TransactionValue},
 };
+pub use hash::{Columns, Hash, editor::HashEditor, writes::EditScope};
 pub use hidden::{
     channel::Channel,
     function_libraries::{FunctionLibraries, FunctionLibrary, LibrariesDigest, LibraryFunction},

@@ -43,6 +43,15 @@ pub const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of elements in an inline head, which every command parses.
 pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 
+/// A document of up to this size may be searched as JSON text. A larger one gets an index of its
+/// fields when it is parsed.
+pub(crate) const PLAIN_HASH_BYTES_MAX: usize = 4 << 10;
+/// A view keeps the parsed form of a document that has at least this size.
+pub(crate) const KEPT_DOCUMENT_BYTES_MIN: usize = 512;
+/// A document that grows large during a transaction is paged once it has this many fields, because
+/// one transaction may not be able to convert it later.
+pub(crate) const PENDING_FIELDS_MAX: usize = 10_000;
+
 /// The maximum number of parts that are read ahead at once.
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// A transaction starts to read local parts in batches after this many reads from the disk.

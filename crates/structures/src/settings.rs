@@ -35,6 +35,11 @@ impl Default for CollectionSettings {
 }
 
 impl CollectionSettings {
+    /// Returns whether a hash whose JSON has this size should be paged.
+    pub(crate) const fn is_large_document(&self, bytes: usize) -> bool {
+        self.hash_document_bytes_max > 0 && bytes > self.hash_document_bytes_max
+    }
+
     /// Returns the size beyond which a head with several elements becomes paged.
     pub(crate) const fn inline_bytes(&self) -> usize {
         self.page_bytes * INLINE_HEAD_BYTES_DEFAULT / COLLECTION_PAGE_BYTES_DEFAULT

@@ -38,8 +38,10 @@ pub(crate) async fn transact<T: Send + 'static>(
     view.set_runtime(Some(Handle::current()));
 
     let run = move || {
-        view.begin_transaction(Caller::unrestricted(), Instant::now(), None);
-        (view.atomically(body), view.into_commit())
+        let mut result = None;
+        let closure = |view: &mut _| result.insert(body(view)).is_ok();
+        let run = view.run_transaction(Caller::unrestricted(), Instant::now(), None, closure);
+        (run.and(result.unwrap()), view.into_commit())
     };
     let (result, commit) = tokio::task::spawn_blocking(run).await.unwrap();
 

@@ -155,10 +155,10 @@ const SPECS: &[CommandSpec] = commands! {
 
     "del"          -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
     "unlink"       -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
-    "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
-    "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
-    "type"          2 Read     First    Header  [IgnoresValue] keys::type_of;
-    "object"       -2 Read     Second   Header  [IgnoresValue] keys::object::object, subcommands: &keys::object::OBJECT;
+    "exists"       -2 Read     All      Header  [] keys::exists;
+    "touch"        -2 Read     All      Header  [] keys::exists;
+    "type"          2 Read     First    Header  [] keys::type_of;
+    "object"       -2 Read     Second   Header  [] keys::object::object, subcommands: &keys::object::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
@@ -173,17 +173,17 @@ const SPECS: &[CommandSpec] = commands! {
     "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] keys::flush::flushdb;
     "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] keys::flush::flushall;
 
-    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "expire", expire_time::EX, arguments),
+    "expire"       -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "expire", expire_time::EX, arguments),
         patch: |arguments, now| keys::ttls::patch(expire_time::EX, arguments, now);
-    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "pexpire", expire_time::PX, arguments),
+    "pexpire"      -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "pexpire", expire_time::PX, arguments),
         patch: |arguments, now| keys::ttls::patch(expire_time::PX, arguments, now);
-    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "expireat", expire_time::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| keys::ttls::expire(context, "pexpireat", expire_time::PXAT, arguments);
-    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::EX, arguments);
-    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::PX, arguments);
-    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::EXAT, arguments);
-    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| keys::ttls::ttl(context, expire_time::PXAT, arguments);
-    "persist"       2 Write    First    Bytes   [IgnoresValue] keys::ttls::persist;
+    "expireat"     -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "expireat", expire_time::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "pexpireat", expire_time::PXAT, arguments);
+    "ttl"           2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::EX, arguments);
+    "pttl"          2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::PX, arguments);
+    "expiretime"    2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::EXAT, arguments);
+    "pexpiretime"   2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::PXAT, arguments);
+    "persist"       2 Write    First    Bytes   [] keys::ttls::persist;
 
     "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::writes::hset(context, "hset", arguments),
         member: (1, MemberUse::Edit);

@@ -4,16 +4,12 @@
 use kvstore_service::TransactionValue;
 use kvstore_types::{CollectionKind, Key, Projection};
 
-use crate::{
-    data::hash::document::{is_hash, is_json},
-    error::CommandError,
-    handler::command::CommandContext,
-};
+use crate::{error::CommandError, handler::command::CommandContext};
 
 pub(super) fn type_name(content: &TransactionValue) -> &'static str {
     match CollectionKind::of(content.media_type.as_ref()) {
         Some(kind) => kind.name(),
-        None if is_hash(content) => "hash",
+        None if content.is_document() => "hash",
         None => "string",
     }
 }
@@ -23,9 +19,9 @@ pub(super) fn read_type(
     context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<&'static str>, CommandError> {
-    let mut content = context.view.get_live(key, Projection::Header)?;
-    if content.as_ref().is_some_and(is_json) {
-        content = context.view.get(key, Projection::Full)?;
+    let Some(header) = context.view.get_live(key, Projection::Header)? else { return Ok(None) };
+    if header.is_json() && context.view.holds_document(key)? {
+        return Ok(Some("hash"));
     }
-    Ok(content.as_ref().map(type_name))
+    Ok(Some(type_name(&header)))
 }

@@ -105,6 +105,10 @@ impl From<ViewError> for CommandError {
         match error {
             ViewError::WrongType => WRONG_TYPE,
             ViewError::TimedOut => TIMED_OUT,
+            ViewError::TtlOnJsonValues => format!("ERR {error}").into(),
+            ViewError::TtlOnLongDocument => {
+                Self::over_limit("fields of a converted hash", format!("ERR {error}"))
+            }
             error => Self::Rejected(Box::new(error)),
         }
     }

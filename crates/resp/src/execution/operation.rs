@@ -180,9 +180,6 @@ fn run_exec(
     watch: &Watch,
     wire_bytes: &mut usize,
 ) -> CommandResult {
-    // `hashes` caches the edits of earlier commands. Write those edits to the view first, because
-    // they must affect `WATCH` and must survive a rollback.
-    context.state.hashes.write_all(context.view)?;
     for (key, revision) in &watch.revisions {
         if !context.view.is_unchanged(key, *revision)? {
             return Ok(Reply::NullArray);
@@ -203,7 +200,6 @@ fn run_exec(
     });
 
     result.or_else(|failure| {
-        context.state.hashes.discard();
         context.state.effects.drop_audits_after(audits_before);
         *context.client = client_before;
         match failure {

@@ -268,9 +268,6 @@ impl TransactionPlan {
         }
         self.check_size_of_reads(context).map_err(NotApplied)?;
 
-        // Write the cached hashes to the view, so that the commit includes them. If the commands
-        // have only removed data, mark the transaction so that a full disk does not stop it.
-        context.state.hashes.evict_all(context.view)?;
         if self.operations.len() > 1
             && context.view.spans_shards()
             && count_related(&self.operations, database) < self.operations.len()
@@ -279,6 +276,8 @@ impl TransactionPlan {
             context.view.give_up();
             return Err(NotApplied(Obstacle::SeveralShards));
         }
+
+        // A full disk does not stop commands that have only removed data.
         if !context.state.effects.has_added() {
             context.view.mark_as_removal();
         }

@@ -1,8 +1,5 @@
 //! Calls the handler of a command. A [`CommandSpec`] is a row of the command table, and its handler
 //! runs in a [`CommandContext`]. The handlers themselves are in `commands/`.
-//!
-//! Hash commands keep parsed hashes in a cache, which can be newer than the
-//! [view](TransactionView). Those hashes are written back before any other command sees them.
 
 use std::sync::Arc;
 
@@ -158,17 +155,11 @@ impl CommandContext<'_> {
 
         let may_add = may_add_data(spec, arguments);
         if spec.has(CommandFlag::Hash) {
-            // A hash handler is atomic without a savepoint. The view may not see its write until
-            // the hash leaves the cache.
             if spec.writes() {
                 self.count_write(spec, may_add);
             }
             return (spec.handler)(self, arguments);
         }
-
-        // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
-        // of this command would also undo the changes that earlier commands made to those hashes.
-        self.write_hashes_for(spec, arguments)?;
 
         let writes_before = self.view.write_count();
         let result = self.atomically(|context| (spec.handler)(context, arguments));
@@ -184,30 +175,6 @@ impl CommandContext<'_> {
     fn claim_node(&mut self, spec: &CommandSpec) -> Result<(), CommandError> {
         let is_claimed = self.state.node_use.try_claim(spec.has(CommandFlag::Publishes));
         if is_claimed { Ok(()) } else { Err(ViewError::Interrupted.into()) }
-    }
-
-    /// Writes back the cached hashes that a command can see or overwrite.
-    fn write_hashes_for(
-        &mut self,
-        spec: &CommandSpec,
-        arguments: &[Bytes],
-    ) -> Result<(), CommandError> {
-        let hashes = &mut self.state.hashes;
-        let database = self.client.database;
-
-        if hashes.is_empty() || spec.has(CommandFlag::IgnoresValue) {
-            return Ok(());
-        }
-
-        match spec.kind {
-            CommandKind::Script => hashes.write_all(self.view),
-            CommandKind::CrossDb | CommandKind::Flush => hashes.evict_all(self.view),
-            _ if spec.reads_undeclared_keys(arguments) => hashes.evict_all(self.view),
-            _ => spec
-                .key_names(arguments)
-                .filter_map(|name| database.key(name).ok())
-                .try_for_each(|key| hashes.evict(self.view, &key)),
-        }
     }
 
     #[inline]

@@ -71,11 +71,9 @@ pub(crate) enum KeyPositions {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandFlag {
-    /// Works on the hash cache, which keeps the hashes that a transaction or pipeline has parsed.
-    /// The command needs no savepoint for undoing its changes.
+    /// Works on a hash, whose edits are atomic without a savepoint. With one, each command would have
+    /// to copy a parsed document.
     Hash,
-    /// Depends only on the existence, type or TTL of its keys.
-    IgnoresValue,
     /// Counts toward the keyspace hits and misses of `INFO`.
     Lookup,
     /// Removes a range of elements, in batches if it is large.

@@ -6,14 +6,10 @@ use foldhash::quality::FixedState;
 use kvstore_service::DeletionAudit;
 
 use super::side_effects::PostponedEffects;
-use crate::{
-    data::hash::cache::HashCache,
-    node::{channels::CountedReceivers, memory_meter::MemoryMeter},
-};
+use crate::node::{channels::CountedReceivers, memory_meter::MemoryMeter};
 
 #[derive(Default)]
 pub(crate) struct RunState {
-    pub(crate) hashes: HashCache,
     /// The memory used by the replies so far.
     pub(crate) meter: MemoryMeter,
     /// The subscriptions that `PUBLISH` has counted as receivers. They cannot end until this value

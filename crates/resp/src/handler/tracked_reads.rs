@@ -47,7 +47,7 @@ impl CommandContext<'_> {
 
     fn validity_of_read(&mut self, key: &Key) -> Result<Validity, CommandError> {
         // A later command can restore the stored state, and the commit then reports no change.
-        if self.view.has_pending_write(key) || self.state.hashes.has_unwritten_changes(key) {
+        if self.view.has_pending_write(key) {
             return Ok(Validity::Unknown);
         }
         let Some(value) = self.view.get(key, Projection::Header)? else {

@@ -171,11 +171,6 @@ fn run_attempt(
     });
 
     context.state.meter.release_to(charged);
-    if result.is_err() {
-        // The cache held no unwritten changes when the script began, so this undoes exactly the
-        // script's changes.
-        context.state.hashes.discard();
-    }
 
     // A `SELECT` inside a script only lasts until the script ends.
     if context.client.database != database {

@@ -1,7 +1,5 @@
 //! Parses numbers in arguments and values as strictly as Redis does.
 
-use kvstore_types::limits::JSON_NUMBER_CHARS_MAX;
-
 /// The number of decimal places that `INCRBYFLOAT` keeps.
 const DECIMALS: usize = 17;
 
@@ -57,16 +55,6 @@ impl Float {
 
         let text = text.trim_end_matches('0').trim_end_matches('.');
         Some(if text == "-0" { "0" } else { text }.to_owned())
-    }
-}
-
-/// Returns the result of an increment as a JSON number. If it has more digits than kvstore accepts
-/// in JSON, it gets an exponent.
-pub(crate) fn json_number(sum: &str) -> String {
-    if sum.len() <= JSON_NUMBER_CHARS_MAX {
-        sum.to_owned()
-    } else {
-        format!("{:e}", sum.parse::<f64>().unwrap_or_default())
     }
 }
 

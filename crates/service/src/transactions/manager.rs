@@ -22,7 +22,7 @@ use super::{
 use crate::{Service, Session};
 
 /// The result of a transaction's closure, or `None` if every attempt conflicted.
-type TransactionResult<T> = Result<Option<T>, ServiceError>;
+type TransactionResult<T> = Result<Option<T>, ViewError>;
 
 impl Session<'_> {
     /// Runs a closure as a transaction, retries it after each conflict, and returns when its writes
@@ -55,7 +55,7 @@ impl Session<'_> {
         let submitted = if fits { Some(manager.run(spec, mode, closure)) } else { None };
         async move {
             let submitted = submitted.ok_or(ViewError::TooManyKeys)?;
-            Ok(submitted.await?)
+            submitted.await
         }
     }
 }
@@ -105,7 +105,8 @@ impl TransactionManager {
 
         async move {
             response.await.map_err(|_| {
-                RejectionReason::StoreFailed.outcome_unknown("the transaction was interrupted")
+                let cause = "the transaction was interrupted";
+                ServiceError::from(RejectionReason::StoreFailed.outcome_unknown(cause))
             })?
         }
     }
@@ -195,7 +196,7 @@ impl Arrivals {
 
 struct ClosureWork<F, T> {
     closure: F,
-    result: Option<T>,
+    result: Option<Result<T, ViewError>>,
     reply: Option<oneshot::Sender<TransactionResult<T>>>,
 }
 
@@ -206,15 +207,19 @@ impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> Tr
         // Drop the previous attempt's result first, because it may hold memory.
         self.result = None;
         let result = (self.closure)(view);
-        self.result.insert(result).is_ok()
+        matches!(self.result.insert(Ok(result)), Ok(Ok(_)))
+    }
+
+    fn replace_result(&mut self, error: ViewError) {
+        self.result = Some(Err(error));
     }
 
     fn finish(&mut self, end: TransactionEnd) {
         let Some(reply) = self.reply.take() else { return };
         let result = match end {
-            TransactionEnd::Committed => Ok(self.result.take()),
+            TransactionEnd::Committed => self.result.take().transpose(),
             TransactionEnd::GaveUp => Ok(None),
-            TransactionEnd::Failed(error) => Err(error),
+            TransactionEnd::Failed(error) => Err(error.into()),
         };
         let _ = reply.send(result);
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use foldhash::HashSet;
 use kvstore_storage::{RejectionReason, TimeLimits};
 use kvstore_structures::{
-    Interruption, KeyUsage, ServiceError, TransactionView, limits::GuessAllowance,
+    Interruption, KeyUsage, ServiceError, TransactionView, ViewError, limits::GuessAllowance,
 };
 use kvstore_types::Key;
 use tokio::sync::oneshot;
@@ -48,6 +48,9 @@ pub(super) struct Transaction<W: ?Sized> {
 pub(super) trait TransactionWork: Send {
     /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
+
+    /// Replaces the result of the latest run, whose writes the view has rejected.
+    fn replace_result(&mut self, error: ViewError);
     /// Sends the last result if it was committed, and otherwise the reason why it was not.
     fn finish(&mut self, end: TransactionEnd);
 }
@@ -233,15 +236,17 @@ impl Transaction<dyn TransactionWork> {
         }
 
         let time_limit = self.time_limit(view, now, group_end);
-        view.begin_transaction(&self.spec.caller, now, time_limit);
-        let result = view.atomically(|view| {
-            let has_succeeded = self.work.run(view);
-            if has_succeeded && !view.is_interrupted() { Ok(()) } else { Err(()) }
-        });
+        let work = &mut self.work;
+        let is_kept = view
+            .run_transaction(&self.spec.caller, now, time_limit, |view| work.run(view))
+            .unwrap_or_else(|error| {
+                work.replace_result(error);
+                false
+            });
         self.usage = view.take_usage();
         self.state.has_written = self.usage.writes > 0;
 
-        if result.is_err() {
+        if !is_kept {
             return outcome_after_rollback(view, time_limit);
         }
         // A transaction that has only read one stored entry has nothing to validate, so it ends now.

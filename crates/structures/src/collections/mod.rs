@@ -32,6 +32,7 @@
 //! To follow a hash's field from `HEXPIRE` to its deletion, start in [`field_ttls`].
 
 pub(crate) mod collection;
+mod expired_hashes;
 pub(crate) mod field_ttls;
 pub(crate) mod groups;
 pub(crate) mod owner_records;

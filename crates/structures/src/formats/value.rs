@@ -15,6 +15,19 @@ pub struct TransactionValue {
 }
 
 impl TransactionValue {
+    #[must_use]
+    #[inline]
+    pub fn is_json(&self) -> bool {
+        self.media_type.as_ref().is_some_and(MediaType::is_json)
+    }
+
+    /// Returns whether this is a JSON object, which commands see as a hash.
+    #[must_use]
+    #[inline]
+    pub fn is_document(&self) -> bool {
+        self.is_json() && self.bytes.trim_ascii_start().starts_with(b"{")
+    }
+
     pub(crate) fn from_entry(entry: &Entry) -> Self {
         Self {
             bytes: entry.value.clone().unwrap_or_default(),

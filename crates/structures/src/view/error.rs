@@ -1,7 +1,9 @@
 //! The errors that a transaction gets from its view.
 
 use kvstore_storage::{RejectionReason, TimeLimits};
-use kvstore_types::limits::{TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX};
+use kvstore_types::limits::{
+    HASH_CONVERTED_FIELDS_MAX, TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX,
+};
 
 use crate::{ServiceError, limits::MESSAGES_MAX};
 
@@ -29,6 +31,18 @@ pub enum ViewError {
     /// The key does not hold the expected kind of collection.
     #[error("the key holds a different type of value")]
     WrongType,
+    /// Only a collection has field TTLs, and it can only store strings.
+    #[error(
+        "this hash has JSON values that are not plain strings, so its fields cannot get a TTL; \
+         overwrite those values with HSET first"
+    )]
+    TtlOnJsonValues,
+    /// The document has too many fields for one transaction to make it a collection.
+    #[error(
+        "this hash is stored as one JSON object with more than {HASH_CONVERTED_FIELDS_MAX} fields, so \
+         they cannot get a TTL; split the hash"
+    )]
+    TtlOnLongDocument,
     /// A permission is missing, a limit was reached, or the store failed.
     #[error(transparent)]
     Service(#[from] ServiceError),

@@ -14,48 +14,18 @@ use super::{
     TransactionView, ViewError,
     slots::{KeySlot, PendingWrite, ReadDependency},
 };
-use crate::{
-    Permission,
-    formats::value::{KeyExpiry, TransactionValue},
-};
+use crate::{Permission, formats::value::TransactionValue};
 
 impl TransactionView {
-    /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.
-    pub fn get(
+    /// Like [`Self::get`], but returns a pending document without its bytes.
+    #[inline]
+    pub(crate) fn read(
         &mut self,
         key: &Key,
         projection: Projection,
     ) -> Result<Option<TransactionValue>, ViewError> {
         self.caller().check_key(Permission::Read, key)?;
         self.read_value(key, projection, ReadDependency::Revision)
-    }
-
-    /// Returns the length of a key's value without reading the value.
-    pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
-        let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
-
-        let (_, slot) = self.slot(key)?;
-        match slot.entry() {
-            Some(entry) if !slot.is_written() => Ok(Some(entry.header.value_len)),
-            _ => Ok(Some(content.bytes.len() as u64)),
-        }
-    }
-
-    /// Returns whether a key exists, if the caller has `permission` for it. Write permission can be
-    /// enough, because a conditional write reveals the same information without read permission.
-    pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
-        self.caller().check_key(permission, key)?;
-        Ok(self.read_live(key, Projection::Header, ReadDependency::Presence)?.is_some())
-    }
-
-    /// Returns the expiry of a key that is about to be written.
-    pub fn expiry_before_write(&mut self, key: &Key) -> Result<KeyExpiry, ViewError> {
-        self.caller().check_key(Permission::Write, key)?;
-        match self.read_live(key, Projection::Header, ReadDependency::Revision)? {
-            None => Ok(KeyExpiry::NoKey),
-            Some(TransactionValue { ttl: None, .. }) => Ok(KeyExpiry::Never),
-            Some(TransactionValue { ttl: Some(ttl), .. }) => Ok(KeyExpiry::Expires(ttl)),
-        }
     }
 
     /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.
@@ -65,7 +35,7 @@ impl TransactionView {
         revision: Option<Revision>,
     ) -> Result<bool, ViewError> {
         // This checks the permission, loads the entry, and makes its revision a condition.
-        self.get(key, Projection::Header)?;
+        self.read(key, Projection::Header)?;
         let (_, slot) = self.slot(key)?;
         Ok(!slot.is_written() && slot.revision() == revision)
     }
@@ -104,6 +74,11 @@ impl TransactionView {
     /// Changes the expiry of a key if it exists.
     pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
         self.caller().check_key(Permission::Write, key)?;
+        if let Some(pending) = self.rewrite_document(key)? {
+            pending.header.ttl = ttl;
+            return Ok(());
+        }
+
         match self.read_value(key, Projection::Full, ReadDependency::Revision)? {
             Some(content) => self.store_key(key, TransactionValue { ttl, ..content }),
             None => Ok(()),
@@ -148,10 +123,7 @@ impl TransactionView {
         }
         let same_value = TransactionValue::from_entry(entry);
 
-        let own_writes = self.current.write_count();
-        self.store_key(key, same_value)?;
-        self.current.discount_writes_after(own_writes);
-        Ok(())
+        self.without_counting_writes(|view| view.store_key(key, same_value))
     }
 
     /// Returns whether this transaction, or one that shares its commit, has written a key.

@@ -55,6 +55,10 @@ impl ViewLimits {
         &self.budget
     }
 
+    pub(super) const fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
+    }
+
     pub(super) const fn needs_own_commit(&self) -> bool {
         self.needs_own_commit
     }

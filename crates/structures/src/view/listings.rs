@@ -16,13 +16,8 @@ use crate::{
 };
 
 impl TransactionView {
-    /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
-    /// query's projection determines whether values are included. Returns the cursor for the next
-    /// page.
-    ///
-    /// Listed keys do not become conditions of the commit, and each page shows its own state of the
-    /// store unless [`Self::isolate_listings`] has been called.
-    pub fn list(
+    /// Like [`Self::list`], but visits a pending document without its bytes.
+    pub(crate) fn list_page(
         &mut self,
         query: &RangeQuery,
         visit: impl FnMut(&Key, &TransactionValue),

@@ -2,6 +2,9 @@
 //! batch that commits it. The transactions of a group run one after another on the same view, and a
 //! read without locks has a view too.
 //!
+//! A *group* is a list of transactions that share one commit. An *async worker* is a runtime thread
+//! that must not block, and "thread" alone means a blocking thread.
+//!
 //! `TransactionView` offers the operations, starting with those in `keys.rs`. Every entry that it
 //! reads passes the rules of `stored_entries.rs`. Its state is divided among these types:
 //!
@@ -13,12 +16,14 @@
 //! | `ReadValidation` | Whether the reads are known to be consistent |
 //! | `ViewLimits` | The memory and the limits that the transactions share |
 //! | `CurrentTransaction` | The running transaction's caller, its time and the keys that it has used |
+//! | `Documents` | The hashes that the running transaction has parsed |
 //! | `PartCache`, `PageCache` | The parts and the decoded pages of collections |
 
 pub(crate) mod commit_revisions;
 pub(crate) mod concurrent_reads;
 pub(crate) mod current;
 pub(crate) mod deletion_audit;
+mod documents;
 pub(crate) mod error;
 mod guessed_runs;
 pub(crate) mod guesses;
@@ -48,6 +53,7 @@ use tokio::runtime::Handle;
 
 use self::{
     current::CurrentTransaction,
+    documents::Documents,
     error::ViewError,
     limits::ViewLimits,
     page_cache::{PageCache, committed_pages::CheckedPages},
@@ -80,6 +86,8 @@ pub struct TransactionView {
     current: CurrentTransaction,
     part_cache: PartCache,
     page_cache: PageCache,
+    /// Most views have no documents, and do not pay for creating and dropping the tables.
+    documents: Option<Box<Documents>>,
     /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
     now: Timestamp,
@@ -126,6 +134,7 @@ impl TransactionView {
             current: CurrentTransaction::new(Arc::clone(caller)),
             part_cache: PartCache::default(),
             page_cache: PageCache::new(Arc::clone(&source.shared_pages)),
+            documents: None,
             long_names: BTreeMap::new(),
             now: source.store_clock(),
             has_begun: false,
@@ -258,6 +267,10 @@ impl TransactionView {
         self.limits.check_value_size(bytes)
     }
 
+    pub(crate) const fn value_bytes_max(&self) -> usize {
+        self.limits.value_bytes_max()
+    }
+
     /// Returns whether `steps` operations on the values that were read could occupy an async worker
     /// for too long.
     #[must_use]
@@ -379,7 +392,7 @@ impl TransactionView {
     }
 
     /// Prepares the view for the next transaction of its group.
-    pub fn begin_transaction(
+    pub(crate) fn begin_transaction(
         &mut self,
         caller: &Arc<Caller>,
         now: Instant,
@@ -415,7 +428,9 @@ impl TransactionView {
         self.current.begin_read();
     }
 
+    /// Ends a transaction, and returns what it has done.
     pub fn take_usage(&mut self) -> KeyUsage {
+        self.documents = None;
         self.current.take_usage()
     }
 
@@ -495,7 +510,8 @@ impl TransactionView {
     /// Returns whether a read without locks has seen one state of the store since the last call. If
     /// it has, the inner pages of its collections are shared with later reads.
     pub async fn validate_read(&mut self) -> Result<bool, ServiceError> {
-        // A snapshot can hold a connection, so it must not wait for the replies to be sent.
+        // Neither memory nor a snapshot's connection must wait for the replies to be sent.
+        self.documents = None;
         let is_valid = match self.reader.take_snapshot() {
             Some(_) => !self.validation.has_failed(),
             None => self.validation.validate(&self.slots, &self.reader).await?,

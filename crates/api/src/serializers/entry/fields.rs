@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use bytes::Bytes;
+use kvstore_service::is_paged_head;
 use kvstore_types::{CollectionKind, Entry, Header};
 use percent_encoding::utf8_percent_encode;
 
@@ -12,9 +13,6 @@ use super::{
 };
 use crate::{operation::ELEMENTS, request::key::ENCODED, time::write_time};
 
-/// A *paged* collection stores its elements separately, and its entry's value is only a *head* that
-/// starts with these bytes. The JSON of such an entry gets an `elements_url`.
-const PAGED_HEAD_START: &[u8] = b"{\"tree\":";
 /// The estimated size of an entry's JSON without its key, value and media type.
 const ENTRY_OVERHEAD_BYTES: usize = 224;
 /// The estimated size of the field `content_type` without the media type itself.
@@ -26,10 +24,10 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     write_fields(out, entry);
 }
 
-/// Returns whether an entry's value is the head of a paged collection.
+/// Returns whether an entry's value is only the head of a collection whose elements are stored
+/// separately. The JSON of such an entry gets an `elements_url`.
 pub(crate) fn is_paged_collection(entry: &Entry) -> bool {
-    CollectionKind::of(entry.media_type.as_ref()).is_some()
-        && entry.value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START))
+    entry.value.as_ref().is_some_and(|head| is_paged_head(entry.media_type.as_ref(), head))
 }
 
 /// Appends an entry without its opening brace.

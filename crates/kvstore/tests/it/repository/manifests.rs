@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-structures", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-service", &["kvstore-storage", "kvstore-structures", "kvstore-types"]),
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
-    ("kvstore-resp", &["kvstore-net", "kvstore-service", "kvstore-types"]),
+    ("kvstore-resp", &["kvstore-net", "kvstore-service", "kvstore-structures", "kvstore-types"]),
     ("kvstore-client", &["kvstore-tls", "kvstore-types"]),
     (
         "kvstore-transfer",

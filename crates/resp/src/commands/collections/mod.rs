@@ -1,5 +1,4 @@
-//! Opens, reads and edits collections, for the commands on lists, sets, sorted sets, streams and
-//! large hashes.
+//! Opens, reads and edits collections, for the commands on lists, sets, sorted sets and streams.
 //!
 //! An [`Element`] has a *sort key*, the number by which its collection orders it, such as a score
 //! or a stream ID. Its *payload* has its bytes.

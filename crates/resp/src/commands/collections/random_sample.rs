@@ -47,22 +47,16 @@ impl RandomSample {
     }
 
     /// Reads a sample of a collection. `replies_for` returns the member of an element, followed by
-    /// its score or value. The reply includes the first `self.columns` of them.
+    /// its score. The reply includes the first `self.columns` of them.
     pub(crate) fn read<R: IntoIterator<Item = Reply>>(
         self,
         context: &mut CommandContext<'_>,
         collection: &Collection,
         replies_for: impl Fn(Element) -> R,
     ) -> CommandResult {
-        let expired = collection.expired_ranks(context.view)?;
-        let expired_count = expired.end - expired.start;
-
         let mut replies = Vec::new();
-        for live_rank in self.ranks(context, collection.len() - expired_count)? {
+        for rank in self.ranks(context, collection.len())? {
             context.check_deadline()?;
-            // The expired fields of a hash form one range of ranks, which the sample steps over.
-            let rank =
-                if live_rank < expired.start { live_rank } else { live_rank + expired_count };
             let element = collection.get(context.view, rank)?;
             for reply in replies_for(element).into_iter().take(self.columns) {
                 context.charge(reply.memory_bytes())?;

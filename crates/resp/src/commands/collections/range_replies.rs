@@ -19,7 +19,7 @@ use crate::{
 const PREALLOCATED_REPLIES_MAX: u64 = 128;
 
 /// A read of a range checks its deadline each time it has visited this many elements.
-const DEADLINE_CHECK_ELEMENTS: u32 = 64;
+pub(crate) const DEADLINE_CHECK_ELEMENTS: u32 = 64;
 
 /// The estimated size of the header and the terminator of a bulk string.
 const BULK_FRAMING_BYTES: u64 = 10;

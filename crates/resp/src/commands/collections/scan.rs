@@ -1,4 +1,4 @@
-//! Implements `SSCAN` and `ZSCAN`, and `HSCAN` for a hash that is stored as a collection.
+//! Implements `SSCAN` and `ZSCAN`.
 
 use bytes::Bytes;
 use kvstore_service::{Element, format_double};
@@ -22,22 +22,14 @@ pub(crate) fn scan(
     let cursor = parse_cursor(cursor)?;
     let collection = open(context, name, kind)?;
 
-    let is_hash = kind == CollectionKind::Hash;
-    let target = if is_hash { ScanTarget::Fields } else { ScanTarget::Members };
     // As in Redis, the scan of a missing key ignores its options, even if they are invalid.
     let options = if collection.exists() { options } else { &[] };
-    let options = ScanOptions::parse(options, target)?;
+    let options = ScanOptions::parse(options, ScanTarget::Members)?;
 
-    let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
-    let (elements, next) = collection.scan(context.view, cursor, count)?;
+    let (elements, next) = collection.scan(context.view, cursor, page_size(&options))?;
 
     let mut replies = Vec::new();
     for element in elements {
-        let is_expired_field = is_hash && collection.hides(context.view, &element)?;
-        if is_expired_field {
-            continue;
-        }
-
         let mut strings = scanned_strings(kind, &element);
         if !options.has_values {
             strings.truncate(1);
@@ -53,10 +45,13 @@ pub(crate) fn scan(
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }
 
-/// Returns an element's member, followed by its value or score if it has one.
+pub(crate) fn page_size(options: &ScanOptions<'_>) -> usize {
+    options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX)
+}
+
+/// Returns an element's member, followed by its score if it has one.
 fn scanned_strings(kind: CollectionKind, element: &Element) -> Vec<Bytes> {
     match kind {
-        CollectionKind::Hash => element.fields().collect(),
         CollectionKind::SortedSet => {
             vec![element.payload.clone(), format_double(element.score()).into()]
         }

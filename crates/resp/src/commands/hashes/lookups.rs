@@ -1,11 +1,11 @@
 //! The commands that read single fields of a hash, or its length.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, MemberUse};
+use kvstore_structures::{FieldExpiry, Hash, MemberUse};
 
-use super::reader::read;
+use super::open;
 use crate::{
-    commands::collections::{range_replies::detached, read_members},
+    error::CommandError,
     handler::{
         arguments::split,
         command::{CommandContext, CommandResult},
@@ -15,12 +15,8 @@ use crate::{
 
 pub(crate) fn hget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(
-        context,
-        name,
-        |hash, builder| builder.reply(hash.get(field)),
-        |context, hash| collection_value(context, hash, field),
-    )
+    let hash = open(context, name)?;
+    value(context, &hash, field)
 }
 
 pub(crate) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -34,56 +30,49 @@ pub(super) fn values(
     name: &[u8],
     fields: &[Bytes],
 ) -> CommandResult {
-    read(
-        context,
-        name,
-        |hash, builder| {
-            let values = fields.iter().map(|field| builder.reply(hash.get(field)));
-            values.collect::<Result<_, _>>().map(Reply::Array)
-        },
-        |context, hash| read_members(context, hash, fields, MemberUse::Read, collection_value),
-    )
+    let hash = open(context, name)?;
+    let replies = fields.iter().enumerate().map(|(index, field)| {
+        context.check_deadline()?;
+        hash.prefetch(context.view, (fields.as_chunks::<1>().0, index), MemberUse::Read)?;
+        value(context, &hash, field)
+    });
+    replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 
-fn collection_value(
+fn value(context: &mut CommandContext<'_>, hash: &Hash, field: &[u8]) -> CommandResult {
+    let reply = Reply::from(hash.get(context.view, field)?);
+    context.charge(reply.memory_bytes())?;
+    Ok(reply)
+}
+
+/// Returns the expiry of the field that each item starts with. An item is either a field with its
+/// value or a field alone, which `as_chunks::<1>` wraps in an array.
+pub(super) fn expiries<const N: usize>(
     context: &mut CommandContext<'_>,
-    hash: &Collection,
-    field: &[u8],
-) -> CommandResult {
-    let value = hash.field(context.view, field)?;
-    context.charge(size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len))?;
-    // `detached` copies the value, so that the reply does not keep a whole page in memory.
-    Ok(value.map(detached).into())
+    name: &[u8],
+    items: &[[Bytes; N]],
+) -> Result<Vec<FieldExpiry>, CommandError> {
+    let hash = open(context, name)?;
+    let fields = items.iter().filter_map(|item| item.first());
+    let expiries = fields.enumerate().map(|(index, field)| {
+        context.check_deadline()?;
+        hash.prefetch(context.view, (items, index), MemberUse::Lookup)?;
+        Ok(hash.expiry(context.view, field)?)
+    });
+    expiries.collect()
 }
 
 pub(crate) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(
-        context,
-        name,
-        |hash, _| Ok(hash.get(field).is_some().into()),
-        |context, hash| Ok(hash.field_expiry(context.view, field)?.exists().into()),
-    )
+    Ok(open(context, name)?.expiry(context.view, field)?.exists().into())
 }
 
 pub(crate) fn hlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(
-        context,
-        name,
-        |hash, _| Ok(Reply::count(hash.len())),
-        |context, hash| Ok(hash.field_count(context.view)?.into()),
-    )
+    Ok(open(context, name)?.field_count(context.view)?.into())
 }
 
 pub(crate) fn hstrlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(
-        context,
-        name,
-        |hash, _| Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len()))),
-        |context, hash| {
-            Ok(Reply::count(hash.field(context.view, field)?.map_or(0, |value| value.len())))
-        },
-    )
+    Ok(Reply::count(open(context, name)?.value_len(context.view, field)?))
 }

@@ -8,8 +8,7 @@ use kvstore_types::Key;
 
 use super::matching_names::MatchingNames;
 use crate::{
-    commands::value_types::type_name, data::hash::document::is_json, error::CommandError,
-    handler::command::CommandContext,
+    commands::value_types::type_name, error::CommandError, handler::command::CommandContext,
 };
 
 pub(super) struct TypeFilter<'a> {
@@ -36,7 +35,7 @@ impl<'a> TypeFilter<'a> {
         content: &TransactionValue,
         matches: &MatchingNames<'_>,
     ) -> Result<(), CommandError> {
-        let is_unread_json = is_json(content) && content.bytes.is_empty();
+        let is_unread_json = content.is_json() && content.bytes.is_empty();
         if !is_unread_json {
             if type_name(content) == self.wanted {
                 self.candidates.push((key.clone(), Candidate::Wanted));

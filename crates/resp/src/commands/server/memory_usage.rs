@@ -35,12 +35,12 @@ pub(crate) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     }
 
     let key = context.key(name)?;
+    let value_len = context.view.value_len(&key)?.unwrap_or(0);
     let Some(content) = context.view.get_live(&key, Projection::Header)? else {
         return Ok(Reply::Null);
     };
 
-    let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
-    size += context.view.value_len(&key)?.unwrap_or(0);
+    let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES + value_len;
     if let Some(kind) = CollectionKind::of(content.media_type.as_ref()) {
         let mut collection = Collection::open(context.view, key, kind)?;
         size += collection.paged_bytes().unwrap_or(0);

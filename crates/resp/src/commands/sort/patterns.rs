@@ -6,11 +6,11 @@
 
 use bytes::Bytes;
 use kvstore_service::Collection;
+use kvstore_structures::{Hash, ViewError};
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
     commands::{collections::range_replies::detached, value_types::type_name},
-    data::hash::document::is_hash,
     error::CommandError,
     handler::command::CommandContext,
     limits::SORT_LOOKUP_KEYS,
@@ -89,7 +89,7 @@ impl KeyPattern<'_> {
             for key in keys {
                 context.check_deadline()?;
                 let value = match field {
-                    Some(field) => field_value(context, key, field)?,
+                    Some(field) => field_value(context, &key, field)?,
                     None => string_value(context, &key)?,
                 };
                 context.charge(value.as_ref().map_or(0, Bytes::len))?;
@@ -112,22 +112,13 @@ fn string_value(
 
 fn field_value(
     context: &mut CommandContext<'_>,
-    key: Key,
+    key: &Key,
     field: &[u8],
 ) -> Result<Option<Bytes>, CommandError> {
-    let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(None) };
-
-    if CollectionKind::of(content.media_type.as_ref()) == Some(CollectionKind::Hash) {
-        let hash = Collection::open(context.view, key, CollectionKind::Hash)?;
-        return Ok(hash.field(context.view, field)?.map(detached));
+    match Hash::open_once(context.view, key, &context.node.reply_budget) {
+        Err(ViewError::WrongType) => Ok(None),
+        hash => Ok(hash?.get(context.view, field)?),
     }
-    if !is_hash(&content) {
-        return Ok(None);
-    }
-
-    // The parsed hash is not put back into the cache, where it would outlive a `STORE` to its key.
-    let parsed = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    Ok(parsed.document().get(field).map(|value| Bytes::copy_from_slice(&value.bytes())))
 }
 
 /// Returns the text before and after the first `separator`.

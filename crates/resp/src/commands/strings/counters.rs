@@ -3,21 +3,18 @@
 
 use bytes::Bytes;
 use kvstore_service::TransactionValue;
+use kvstore_structures::json_number;
 use kvstore_types::{Edit, Expiry, Key, MediaType};
 use smallvec::SmallVec;
 
 use super::values::read_string;
 use crate::{
-    data::hash::document::is_json,
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
     handler::{
         arguments::{parse_integer, split},
         command::{CommandContext, CommandResult},
     },
-    protocol::{
-        numbers::{Float, json_number},
-        reply::Reply,
-    },
+    protocol::{numbers::Float, reply::Reply},
 };
 
 /// Returns the amount to add. `sign` is 1 for `INCR` and `INCRBY`, and -1 for `DECR` and `DECRBY`.
@@ -43,7 +40,7 @@ fn counter(context: &mut CommandContext<'_>, key: &Key) -> Result<TransactionVal
 
 /// Returns the text of a counter, without the whitespace that may surround a JSON number.
 fn digits(content: &TransactionValue) -> &[u8] {
-    if is_json(content) { content.bytes.trim_ascii() } else { &content.bytes }
+    if content.is_json() { content.bytes.trim_ascii() } else { &content.bytes }
 }
 
 pub(crate) fn increment(
@@ -75,7 +72,7 @@ pub(crate) fn incrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes])
     let delta = Float::parse(delta).ok_or(NOT_FLOAT)?;
     let sum = number.plus(delta).ok_or(NOT_FINITE)?;
 
-    let stored = if is_json(&current) { json_number(&sum) } else { sum.clone() };
+    let stored = if current.is_json() { json_number(&sum) } else { sum.clone() };
     context.view.put(&key, TransactionValue { bytes: stored.into(), ..current })?;
     Ok(Reply::bulk(sum))
 }

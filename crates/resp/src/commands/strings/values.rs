@@ -5,7 +5,6 @@ use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
     commands::value_types::type_name,
-    data::hash::document::is_json,
     error::{CommandError, WRONG_TYPE},
     handler::command::CommandContext,
 };
@@ -32,7 +31,7 @@ pub(crate) fn padded_copy(bytes: &[u8], length: usize) -> Vec<u8> {
 /// Returns the value that replaces `previous` after a command has edited its bytes.
 pub(crate) fn edited_string(previous: &TransactionValue, bytes: Vec<u8>) -> TransactionValue {
     // The edited value may no longer be valid JSON, and it must not be treated as a hash.
-    let media_type = if is_json(previous) { None } else { previous.media_type.clone() };
+    let media_type = if previous.is_json() { None } else { previous.media_type.clone() };
     TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl }
 }
 

@@ -369,7 +369,7 @@ fn open_paged_hashes(
 ) -> Result<Vec<(Collection, PagedHead)>, ViewError> {
     let mut hashes = Vec::new();
     for key in keys {
-        let Some(value) = view.get(key, Projection::Full)? else { continue };
+        let Some(value) = view.read(key, Projection::Full)? else { continue };
         if Collection::paged_kind(&value) != Some(CollectionKind::Hash) {
             continue;
         }

@@ -65,7 +65,7 @@ impl Collection {
         key: Key,
         kind: CollectionKind,
     ) -> Result<Self, ViewError> {
-        let Some(value) = view.get(&key, Projection::Full)? else {
+        let Some(value) = view.read(&key, Projection::Full)? else {
             return Ok(Self::empty(key, kind, None));
         };
 

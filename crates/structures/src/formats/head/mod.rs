@@ -96,7 +96,9 @@ pub struct PagedHead {
 }
 
 /// Returns whether a stored value is the head of a paged collection.
-pub(crate) fn is_paged_head(media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
+#[must_use]
+#[inline]
+pub fn is_paged_head(media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
     CollectionKind::of(media_type).is_some() && bytes.starts_with(PAGED_START.as_bytes())
 }
 

@@ -1,6 +1,7 @@
 //! The entries and pending writes of a view, with one slot for each key. The slots are in order of
 //! first use, which is also their order in the batch and in the change feed.
 
+mod pending_write;
 mod undo_log;
 
 use std::collections::hash_map;
@@ -13,7 +14,11 @@ use kvstore_types::{
 };
 use smallvec::SmallVec;
 
-use self::undo_log::{UndoLog, UndoPosition};
+pub(super) use self::pending_write::{PendingDocument, PendingWrite};
+use self::{
+    pending_write::WriteHistory,
+    undo_log::{UndoLog, UndoPosition},
+};
 use super::listings::is_ordinary_key;
 use crate::{
     formats::{head::is_paged_head, value::TransactionValue},
@@ -192,11 +197,11 @@ impl Slots {
             if slot.history.has_put && slot.history.has_delete && is_ordinary_key(slot.key.as_str())
             {
                 match (&slot.change, &slot.stored) {
-                    (PendingWrite::Put(_), StoredEntry::Absent)
-                    | (PendingWrite::Delete, StoredEntry::Present(_))
-                    | (PendingWrite::Unchanged, _) => {}
-                    (PendingWrite::Put(_), _) => result.recreated.push(result.items.len()),
+                    (PendingWrite::Unchanged, _)
+                    | (PendingWrite::Delete, StoredEntry::Present(_)) => {}
                     (PendingWrite::Delete, _) => result.transient_keys.push(slot.key.clone()),
+                    (_, StoredEntry::Absent) => {}
+                    _ => result.recreated.push(result.items.len()),
                 }
             }
             result.items.extend(slot.into_item());
@@ -269,6 +274,14 @@ impl KeySlot {
         self.change.value()
     }
 
+    pub(super) const fn pending_document(&self) -> Option<&PendingDocument> {
+        if let PendingWrite::Document(pending) = &self.change { Some(pending) } else { None }
+    }
+
+    pub(super) const fn pending_document_mut(&mut self) -> Option<&mut PendingDocument> {
+        if let PendingWrite::Document(pending) = &mut self.change { Some(pending) } else { None }
+    }
+
     pub(super) const fn was_read(&self) -> bool {
         !matches!(self.stored, StoredEntry::Unread)
     }
@@ -330,6 +343,7 @@ impl KeySlot {
                 None => true,
             },
             PendingWrite::Delete => true,
+            PendingWrite::Document(pending) => pending.is_valid_json,
             PendingWrite::Put(value) => {
                 is_json(value.media_type.as_ref()) && self.is_validated_buffer(&value.bytes)
             }
@@ -360,29 +374,33 @@ impl KeySlot {
         let header = self.entry().map(|entry| entry.header);
         let condition = self.dependency.condition(header.as_ref());
 
+        let put = |TransactionValue { bytes, media_type, ttl }| {
+            let value = match media_type {
+                None => bytes.into(),
+                Some(_) if is_valid_json => Value::from_stored(bytes, media_type),
+                Some(_) => validated_value(bytes, media_type),
+            };
+
+            // An update keeps the stored expiry, so the batch need not repeat it.
+            let current_ttl = header.and_then(|header| header.expires_at).map(Ttl::until);
+            let is_header_checked = self.dependency == ReadDependency::Revision;
+            let keeps_expiry = ttl.is_some() && ttl == current_ttl;
+            if is_header_checked && keeps_expiry {
+                Mutation::Update { value }
+            } else {
+                Mutation::Put { value, ttl }
+            }
+        };
+
         let mutation = match self.change {
             PendingWrite::Unchanged if condition.is_none() => return None,
             PendingWrite::Unchanged => Mutation::Check,
             PendingWrite::Delete => Mutation::Delete,
-            PendingWrite::Put(TransactionValue { bytes, media_type, ttl }) => {
-                let value = match media_type {
-                    None => bytes.into(),
-                    Some(_) if is_valid_json => Value::from_stored(bytes, media_type),
-                    Some(_) => validated_value(bytes, media_type),
-                };
-
-                // An update keeps the stored expiry, so the batch need not repeat it.
-                let current_ttl = header.and_then(|header| header.expires_at).map(Ttl::until);
-                let is_header_checked = self.dependency == ReadDependency::Revision;
-                let keeps_expiry = ttl.is_some() && ttl == current_ttl;
-                if is_header_checked && keeps_expiry {
-                    Mutation::Update { value }
-                } else {
-                    Mutation::Put { value, ttl }
-                }
+            PendingWrite::Put(value) => put(value),
+            PendingWrite::Document(pending) => {
+                put(TransactionValue { bytes: pending.document.to_json(), ..pending.header })
             }
         };
-
         Some(Item { key: self.key, mutation, condition })
     }
 }
@@ -413,46 +431,6 @@ enum StoredEntry {
     Unread,
     Absent,
     Present(Entry),
-}
-
-/// The change that the commit will apply to a key.
-#[derive(Clone)]
-pub(super) enum PendingWrite {
-    Unchanged,
-    Delete,
-    Put(TransactionValue),
-}
-
-impl PendingWrite {
-    const fn is_unchanged(&self) -> bool {
-        matches!(self, Self::Unchanged)
-    }
-
-    /// Returns the value that will be stored, if any.
-    const fn value(&self) -> Option<&TransactionValue> {
-        match self {
-            Self::Put(value) => Some(value),
-            Self::Unchanged | Self::Delete => None,
-        }
-    }
-
-    fn value_bytes(&self) -> usize {
-        self.value().map_or(0, |value| value.bytes.len())
-    }
-}
-
-/// The kinds of pending writes that a slot has had.
-#[derive(Clone, Copy)]
-struct WriteHistory {
-    has_put: bool,
-    has_delete: bool,
-}
-
-impl WriteHistory {
-    const fn add(&mut self, change: &PendingWrite) {
-        self.has_put |= matches!(change, PendingWrite::Put(_));
-        self.has_delete |= matches!(change, PendingWrite::Delete);
-    }
 }
 
 pub(super) fn revision_of(entry: Option<&Entry>) -> Option<Revision> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_service::{FieldDeadline, FieldTtl};
 
 use crate::{
-    commands::{hashes::reader::read, options::counts::parse_at_least},
+    commands::{hashes::open, options::counts::parse_at_least},
     error::{CommandError, display_bytes},
     handler::{arguments::split, command::CommandContext},
     protocol::numbers::integer,
@@ -50,8 +50,8 @@ pub(super) fn parse_call<'a, T>(
 
     let parsed = parse_rest(context, rest);
     if parsed.is_err() {
-        // The read has no result, but it fails if the key holds another type.
-        read(context, name, |_, _| Ok(()), |_, _| Ok(()))?;
+        // This fails if the key holds another type.
+        open(context, name)?;
     }
     Ok((name, parsed?))
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvstore_service::{FieldDeadline, FieldExpiry, FieldTtl};
+use kvstore_structures::EditScope;
 
 use super::arguments::{
     NO_FIELDS, REPEATED_FIELDS, TtlChange, is_fields, parse_call, parse_fields, take_counted,
@@ -10,8 +11,8 @@ use super::arguments::{
 use crate::{
     commands::{
         hashes::{
-            reader::expiries,
-            writes::{NOTHING_ADDED, NewTtls, edit_each, edit_hash, edit_with_ttls},
+            lookups::expiries,
+            writes::{NOTHING_ADDED, edit_each, edit_hash},
         },
         options::expire_time::TimeUnit,
     },
@@ -54,7 +55,7 @@ pub(crate) fn hexpire(
     // TTL yet, so the condition has the same result for all of them.
     let may_add_ttl = change.sets_deadline() && condition.allows(FieldExpiry::Never, deadline);
     let expiring = if may_add_ttl { fields } else { &[] };
-    edit_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
+    edit_hash(context, name, EditScope::Expires(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let current = hash.expiry(field)?;
             if !current.exists() {
@@ -85,7 +86,7 @@ pub(crate) fn httl(
     let replies = expiries.into_iter().map(|expiry| match expiry {
         FieldExpiry::At(deadline) => unit.express(deadline, now_ms).into(),
         FieldExpiry::Never => NO_TTL,
-        _ => NO_FIELD,
+        FieldExpiry::NoField => NO_FIELD,
     });
     Ok(Reply::Array(replies.collect()))
 }
@@ -97,7 +98,7 @@ pub(crate) fn hpersist(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         edit_each(hash, fields, |hash, field| match hash.expiry(field)? {
             FieldExpiry::At(_) => hash.set_ttl(field, FieldTtl::Persist).map(|()| CHANGED),
             FieldExpiry::Never => Ok(NO_TTL),
-            _ => Ok(NO_FIELD),
+            FieldExpiry::NoField => Ok(NO_FIELD),
         })
     })
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvstore_service::FieldTtl;
+use kvstore_structures::EditScope;
 
 use super::arguments::{
     NO_FIELDS, REPEATED_FIELDS, TtlChange, parse_call, parse_fields, take_counted, unknown_argument,
@@ -9,12 +10,8 @@ use super::arguments::{
 use crate::{
     commands::{
         hashes::{
-            lookups::values,
-            reader::expiries,
-            writes::{
-                NOTHING_ADDED, NewTtls, count_where, edit_each, edit_hash, edit_with_ttls,
-                edit_with_values, set_fields, writable_key,
-            },
+            lookups::{expiries, values},
+            writes::{NOTHING_ADDED, check_writable, edit_each, edit_hash, set_fields},
         },
         options::expire_time::{EX, EXAT, PX, PXAT, TimeUnit},
     },
@@ -35,7 +32,7 @@ pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
     if let Some(condition) = condition {
         // The permission is needed even if the condition prevents the write.
-        writable_key(context, name)?;
+        check_writable(context, name)?;
 
         // The condition requires either that all fields exist or that none does.
         let must_exist = condition == SetCondition::AllExist;
@@ -44,17 +41,11 @@ pub(crate) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
     }
 
-    // A deadline in the future needs a collection. Keeping or removing TTLs does not, and a
-    // deadline that has passed deletes the fields.
     let applied = match change {
-        TtlChange::Set(ttl @ FieldTtl::Until(_)) => {
-            edit_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))
-        }
-        TtlChange::Set(ttl) => {
-            edit_with_values(context, name, added, |hash| set_fields(hash, pairs, ttl))
-        }
+        TtlChange::Set(ttl) => set_fields(context, name, pairs, ttl),
+        // A deadline that has passed deletes the fields.
         TtlChange::Delete => edit_hash(context, name, NOTHING_ADDED, |hash| {
-            count_where(hash, pairs, |hash, [field, _]| hash.remove(field))
+            Ok(Reply::count(hash.count_where(pairs, |hash, [field, _]| hash.remove(field))?))
         }),
     };
     applied.map(|_count| true.into())
@@ -81,7 +72,7 @@ fn get_and_change(
     change: TtlChange,
 ) -> CommandResult {
     // The permission is needed even if the command changes nothing.
-    writable_key(context, name)?;
+    check_writable(context, name)?;
 
     let reply = values(context, name, fields)?;
     if change == TtlChange::Set(FieldTtl::Keep) {
@@ -91,7 +82,7 @@ fn get_and_change(
     let mut replies = replies.into_iter();
 
     let expiring = if change.sets_deadline() { fields } else { &[] };
-    edit_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
+    edit_hash(context, name, EditScope::Expires(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let value = replies.next().unwrap_or(Reply::Null);
             match change {

@@ -7,25 +7,12 @@
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    Collection, Permission, ViewError,
-    formats::{head::expiry::HeadExpiry, value::TransactionValue},
+    Collection, ViewError,
+    formats::head::expiry::HeadExpiry,
     view::{TransactionView, slots::ReadDependency},
 };
 
 impl TransactionView {
-    /// Like [`Self::get`], but returns `None` for a hash whose fields have all expired.
-    ///
-    /// # Errors
-    /// See [`Self::get`].
-    pub fn get_live(
-        &mut self,
-        key: &Key,
-        projection: Projection,
-    ) -> Result<Option<TransactionValue>, ViewError> {
-        self.caller().check_key(Permission::Read, key)?;
-        self.read_live(key, projection, ReadDependency::Revision)
-    }
-
     /// Returns those of some listed hashes whose fields have all expired. Like the listing itself,
     /// this does not confirm the expiry.
     ///
@@ -51,22 +38,6 @@ impl TransactionView {
             }
         }
         Ok(expired)
-    }
-
-    #[inline]
-    pub(crate) fn read_live(
-        &mut self,
-        key: &Key,
-        projection: Projection,
-        dependency: ReadDependency,
-    ) -> Result<Option<TransactionValue>, ViewError> {
-        let Some(value) = self.read_value(key, projection, dependency)? else { return Ok(None) };
-
-        let is_hash = CollectionKind::of(value.media_type.as_ref()) == Some(CollectionKind::Hash);
-        if is_hash && self.is_expired_hash(key)? {
-            return Ok(None);
-        }
-        Ok(Some(value))
     }
 
     /// Returns whether a key holds a hash whose fields have all expired, for a reply. It checks no

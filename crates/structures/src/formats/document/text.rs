@@ -10,12 +10,12 @@ use kvstore_types::escape;
 
 /// The name or the value of a field, in its stored form, with the buffer that contains it.
 #[derive(Clone, Copy)]
-pub(crate) enum HashElement<'a> {
+pub(crate) enum FieldText<'a> {
     Name { name: &'a [u8], buffer: &'a Bytes },
     Value { json: &'a [u8], buffer: &'a Bytes },
 }
 
-impl<'a> HashElement<'a> {
+impl<'a> FieldText<'a> {
     /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
@@ -32,10 +32,13 @@ impl<'a> HashElement<'a> {
         }
     }
 
-    /// Returns the buffer that [`Self::bytes`] borrows from.
-    pub(crate) const fn buffer(self) -> &'a Bytes {
+    /// Like [`Self::bytes`]. With `may_slice`, the result can be a slice of the document.
+    pub(crate) fn to_bytes(self, may_slice: bool) -> Bytes {
         let (Self::Name { buffer, .. } | Self::Value { buffer, .. }) = self;
-        buffer
+        match self.bytes() {
+            Cow::Borrowed(bytes) if may_slice => buffer.slice_ref(bytes),
+            bytes => bytes.into_owned().into(),
+        }
     }
 
     /// Returns whether this is a string that the conversion to bytes and back leaves unchanged.
