@@ -7,16 +7,17 @@ use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, ItemsRequest, send_items};
 
 use super::{
     collections::new_idempotency_key,
+    frontend::UndoFrontend,
     key_copy::{KeyCopy, concerns_some_keys},
     mode::UndoMode,
     report::UndoReport,
 };
-use crate::client_args::hints::explain;
 
 /// Collects entries until they fill one request.
 pub(super) struct BatchWriter<'a> {
     target: &'a Client,
     mode: UndoMode,
+    frontend: &'a dyn UndoFrontend,
     pending: Vec<&'a KeyCopy>,
     pending_value_bytes: usize,
 }
@@ -38,8 +39,12 @@ struct PutItem<'a> {
 }
 
 impl<'a> BatchWriter<'a> {
-    pub(super) const fn new(target: &'a Client, mode: UndoMode) -> Self {
-        Self { target, mode, pending: Vec::new(), pending_value_bytes: 0 }
+    pub(super) const fn new(
+        target: &'a Client,
+        mode: UndoMode,
+        frontend: &'a dyn UndoFrontend,
+    ) -> Self {
+        Self { target, mode, frontend, pending: Vec::new(), pending_value_bytes: 0 }
     }
 
     /// Adds `copy` to the batch. If the value does not fit, writes the batch first.
@@ -79,14 +84,14 @@ impl<'a> BatchWriter<'a> {
 
             if let [only_copy] = part {
                 // This fails, and ends the undo, if the error would affect the other keys too.
-                only_copy.count_as_rejected(error, report)?;
+                only_copy.count_as_rejected(error, report, self.frontend)?;
             } else if concerns_some_keys(&error) {
                 // `unsent_parts` is a stack, so this order sends the first half first.
                 let (first_half, second_half) = part.split_at(part.len() / 2);
                 unsent_parts.push(second_half);
                 unsent_parts.push(first_half);
             } else {
-                return Err(explain(error));
+                return Err(error.into());
             }
         }
         Ok(())

@@ -11,10 +11,9 @@ use kvstore_transfer::{IMPORT_BATCH_ITEMS_MAX, NamedKey, ProgressAmount};
 use kvstore_types::{Consistency, Entry, Key, KeyRange, Projection, RangeQuery, Timestamp, escape};
 
 use super::{
-    expired_fields::without_expired_fields, key_copy::KeyCopy, mode::UndoMode, report::UndoReport,
-    selection::UndoSelection, writer::PageWriter,
+    expired_fields::without_expired_fields, frontend::UndoFrontend, key_copy::KeyCopy,
+    mode::UndoMode, report::UndoReport, selection::UndoSelection, writer::PageWriter,
 };
-use crate::{client_args::hints::explain, terminal::progress::TerminalProgress};
 
 #[derive(Clone, Copy)]
 pub(super) struct PrefixCopy<'a> {
@@ -22,6 +21,7 @@ pub(super) struct PrefixCopy<'a> {
     pub(super) target: &'a Client,
     pub(super) selection: &'a UndoSelection,
     pub(super) mode: UndoMode,
+    pub(super) frontend: &'a dyn UndoFrontend,
 }
 
 /// The selected, unexpired entries on one page of the source.
@@ -36,16 +36,13 @@ struct SourcePage {
 
 impl PrefixCopy<'_> {
     /// Copies all pages. After an error, `report` shows what had been done until then.
-    pub(super) async fn run(
-        &self,
-        report: &mut UndoReport,
-        progress: &mut TerminalProgress,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn run(&self, report: &mut UndoReport) -> anyhow::Result<()> {
         let mut query = RangeQuery {
             limit: IMPORT_BATCH_ITEMS_MAX,
             projection: if self.mode.is_dry_run { Projection::Header } else { Projection::Full },
             ..RangeQuery::of(KeyRange::prefix(&self.selection.prefix))
         };
+        let mut progress = self.frontend.start_progress();
         let mut done = ProgressAmount::default();
 
         loop {
@@ -58,8 +55,13 @@ impl PrefixCopy<'_> {
 
             let mut copies = self.plan_copies(page, report)?;
             self.mark_existing_destinations(&mut copies).await?;
-            let mut writer =
-                PageWriter { source: self.source, target: self.target, mode: self.mode, report };
+            let mut writer = PageWriter {
+                source: self.source,
+                target: self.target,
+                mode: self.mode,
+                frontend: self.frontend,
+                report,
+            };
             writer.write(&copies).await?;
             progress.update(done);
 
@@ -97,9 +99,10 @@ impl PrefixCopy<'_> {
 
             let redis_name =
                 page.redis_names.get(&entry.key).map(|name| escape::to_text(name).into());
-            match self.selection.destination(NamedKey { key: entry.key.clone(), redis_name }) {
+            let from = NamedKey { key: entry.key.clone(), redis_name };
+            match self.selection.destination(from, self.frontend) {
                 Ok(to) => copies.push(KeyCopy { entry, to, destination_exists: false }),
-                Err(reason) => report.fail(&entry.key, &reason)?,
+                Err(reason) => report.fail(&entry.key, &reason, self.frontend)?,
             }
         }
         Ok(copies)
@@ -119,7 +122,7 @@ impl PrefixCopy<'_> {
 
         let mut pages = self.target.pages(&query);
         while !unseen.is_empty() {
-            let Some(page) = pages.next_page().await.map_err(explain)? else { break };
+            let Some(page) = pages.next_page().await? else { break };
             for entry in &page {
                 if let Some(copy) = unseen.remove(&entry.key) {
                     copy.destination_exists = true;

@@ -2,10 +2,17 @@
 
 use kvstore_client::{ClientError, CollectionSummary};
 use kvstore_transfer::NamedKey;
-use kvstore_types::{Entry, MediaType};
+use kvstore_types::{Entry, Key, MediaType};
 
-use super::report::UndoReport;
-use crate::client_args::hints::explain;
+use super::{frontend::UndoFrontend, report::UndoReport};
+
+/// A request for one key has failed for a reason that would affect the other keys too.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot copy {key:?}")]
+pub(super) struct KeyCopyError {
+    pub(super) key: Key,
+    pub(super) source: ClientError,
+}
 
 /// An entry of the source and its destination.
 pub(super) struct KeyCopy {
@@ -51,15 +58,16 @@ impl KeyCopy {
         &self,
         error: ClientError,
         report: &mut UndoReport,
+        frontend: &dyn UndoFrontend,
     ) -> anyhow::Result<()> {
         if matches!(error, ClientError::ConditionFailed { .. }) {
             self.count_as_kept(report);
             return Ok(());
         }
         if concerns_some_keys(&error) {
-            return Ok(report.fail(&self.to.key, &error.to_string())?);
+            return Ok(report.fail(&self.to.key, &error.to_string(), frontend)?);
         }
-        Err(explain(error).context(format!("cannot copy {:?}", self.to.key)))
+        Err(KeyCopyError { key: self.to.key.clone(), source: error }.into())
     }
 }
 

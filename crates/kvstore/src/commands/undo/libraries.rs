@@ -1,25 +1,22 @@
-//! `kvstore undo --functions`, which copies the libraries of Redis functions.
-
-use std::io::{self, Write};
+//! Copies the libraries of Redis functions.
 
 use kvstore_client::Client;
 use kvstore_service::Session;
 use kvstore_transfer::{read_libraries, store_libraries};
 use serde::Serialize;
 
-use super::mode::UndoMode;
-use crate::{
-    client_args::hints::explain,
-    terminal::output::{counted, warn},
+use super::{
+    frontend::{UndoFrontend, UndoWarning},
+    mode::UndoMode,
 };
 
 /// The names of the source's libraries, by what the undo has done with them.
 #[derive(Default, Serialize)]
 pub(super) struct LibraryReport {
     /// These were written, and include the overwritten libraries.
-    copied: Vec<String>,
+    pub(super) copied: Vec<String>,
     /// These exist on the server, and were left unchanged.
-    kept: Vec<String>,
+    pub(super) kept: Vec<String>,
     /// The server has rejected these.
     pub(super) failed: Vec<String>,
 }
@@ -28,8 +25,9 @@ pub(super) async fn copy_libraries(
     source: &Session<'_>,
     target: &Client,
     mode: UndoMode,
+    frontend: &dyn UndoFrontend,
 ) -> anyhow::Result<LibraryReport> {
-    let existing = read_libraries(target).await.map_err(explain)?;
+    let existing = read_libraries(target).await?;
     let mut report = LibraryReport::default();
 
     let mut selected = Vec::new();
@@ -43,17 +41,14 @@ pub(super) async fn copy_libraries(
     }
 
     let codes: Vec<&str> = selected.iter().map(|library| &*library.code).collect();
-    let rejected = if mode.is_dry_run {
-        Vec::new()
-    } else {
-        store_libraries(target, &codes).await.map_err(explain)?
-    };
+    let rejected =
+        if mode.is_dry_run { Vec::new() } else { store_libraries(target, &codes).await? };
 
     for (index, library) in selected.into_iter().enumerate() {
         match rejected.iter().find(|(rejected_index, _)| *rejected_index == index) {
             None => report.copied.push(library.name),
             Some((_, error)) => {
-                warn(&format!("cannot copy the function library {:?}: {error}", library.name))?;
+                frontend.warn(UndoWarning::LibraryFailed { name: &library.name, error })?;
                 report.failed.push(library.name);
             }
         }
@@ -64,17 +59,5 @@ pub(super) async fn copy_libraries(
 impl LibraryReport {
     pub(super) const fn is_empty(&self) -> bool {
         self.copied.is_empty() && self.kept.is_empty() && self.failed.is_empty()
-    }
-
-    pub(super) fn print_text(&self, mode: UndoMode) -> io::Result<()> {
-        let verb = if mode.is_dry_run { "would copy" } else { "copied" };
-        let copied = counted(self.copied.len() as u64, "function library", "function libraries");
-        writeln!(io::stdout(), "{verb} {copied}")?;
-
-        if !self.kept.is_empty() {
-            let names = self.kept.join(", ");
-            warn(&format!("these libraries exist and keep their current code: {names}"))?;
-        }
-        Ok(())
     }
 }

@@ -1,35 +1,38 @@
 //! `kvstore undo`: restores a backup or an archive into a temporary store, and copies a prefix from
-//! there to a running server. The temporary store has no listener and no archiver, and it reads no
-//! server settings.
+//! there to a running server.
 
 mod batch;
 mod collections;
 mod copy;
 mod expired_fields;
 mod field_ttls;
+mod frontend;
 mod key_copy;
 mod libraries;
 mod mode;
+mod operation;
+mod output;
 mod report;
+mod restored_store;
 mod selection;
 mod source;
 mod writer;
 
-use std::{path::PathBuf, sync::Arc};
+use std::path::PathBuf;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use clap::Args;
 use kvstore_archive::{HistoryId, PointInTime, format_time};
-use kvstore_client::{Client, PageQuery};
-use kvstore_embedded::{EmbeddedConfig, open_embedded};
-use kvstore_service::{ResourceDemand, Service, ServiceLimits};
-use kvstore_storage::{Position, SystemClock};
-use kvstore_transfer::{ProgressTotal, ProgressUnit, read_libraries};
-use kvstore_types::{Consistency, limits::REDIS_DATABASES};
+use kvstore_client::{Client, ClientError, PageQuery};
+use kvstore_storage::Position;
+use kvstore_transfer::read_libraries;
+use kvstore_types::limits::REDIS_DATABASES;
 
+pub(super) use self::output::INCOMPLETE;
 use self::{
-    copy::PrefixCopy, libraries::copy_libraries, mode::UndoMode, report::UndoReport,
-    selection::UndoSelection, source::UndoSource,
+    key_copy::KeyCopyError, mode::UndoMode, operation::Undo, output::UndoTerminal,
+    report::UndoReport, restored_store::RestoredStore, selection::UndoSelection,
+    source::UndoSource,
 };
 use super::{key_args::KeySyntaxArgs, temporary_dir::TemporaryDir};
 use crate::{
@@ -37,8 +40,8 @@ use crate::{
     error::FatalError,
     exit::Exit,
     terminal::{
-        output::{OutputArgs, counted, warn},
-        progress::{ProgressMode, TerminalProgress},
+        output::{OutputArgs, counted},
+        progress::ProgressMode,
     },
 };
 
@@ -46,9 +49,6 @@ const HELP: &str = "Exit codes: 0 success; 1 the source has no key with the pref
     usage, a missing or ambiguous point in time, or a rejected key or request; 3 the source or the \
     temporary directory is unusable; 4 the source is corrupt; 7 the server or the object storage is \
     unreachable; 130 interrupted by a signal.";
-
-pub(super) const INCOMPLETE: &str = "the copy is incomplete; pause any workers and run the command \
-    again, which also copies the keys that have been deleted since this run copied them";
 
 /// Copy deleted keys or a prefix from an archive or a backup into a running server
 ///
@@ -145,21 +145,20 @@ impl UndoCommand {
         let restored = self.source().restore(temporary.path()).await?;
         selection.deleted = restored.deleted_keys;
 
-        let config = EmbeddedConfig::new(temporary.path());
-        let store =
-            open_embedded(&config, Arc::new(SystemClock::default())).map_err(FatalError::from)?;
-        // The service presents a large hash as one JSON object if the hash fits in a value. A limit
-        // of zero prevents that, so the hash is copied page by page like any other collection.
-        let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
-        let service = Service::new(Arc::clone(&store), config.budget, limits);
-
-        let exit = match self.copy(&service, &client, &selection).await {
+        let store = RestoredStore::open(temporary.path()).map_err(FatalError::from)?;
+        let undo = Undo {
+            source: &store,
+            target: &client,
+            keys: self.copies_keys().then_some(&selection),
+            copies_libraries: self.functions,
+            mode: self.mode(),
+        };
+        let exit = match undo.run(&UndoTerminal(self.progress)).await {
             Ok(report) => self.print_report(restored.position, &report),
-            Err(error) => Err(error),
+            Err(error) => Err(explain_undo(error)),
         };
 
-        // The temporary store is deleted next, so a failure to flush it does not matter.
-        let _ = store.shutdown().await;
+        store.close().await;
         exit
     }
 
@@ -173,69 +172,9 @@ impl UndoCommand {
         }
     }
 
-    async fn copy(
-        &self,
-        service: &Service,
-        target: &Client,
-        selection: &UndoSelection,
-    ) -> anyhow::Result<UndoReport> {
-        // The restore dropped the tokens, so a caller without a token has full access.
-        service.reload_tokens(Consistency::Linearizable).await;
-        let token = None;
-        let caller = service
-            .token_cache()
-            .caller(token)
-            .map_err(|_| anyhow!("the restored store cannot be read"))?;
-        let source = service.enter(&caller, ResourceDemand::Control)?;
-
-        let mut report = UndoReport::default();
-        if self.copies_keys() {
-            let target = &target.clone().for_bulk_writes();
-            let copy = PrefixCopy { source: &source, target, selection, mode: self.mode() };
-            report = self.copy_keys(copy).await?;
-        }
-        if self.functions {
-            report.libraries = Some(copy_libraries(&source, target, self.mode()).await?);
-        }
-        Ok(report)
-    }
-
     /// Returns `false` if only the libraries are requested.
     const fn copies_keys(&self) -> bool {
         !self.functions || self.prefix.is_some() || self.database.is_some()
-    }
-
-    async fn copy_keys(&self, copy: PrefixCopy<'_>) -> anyhow::Result<UndoReport> {
-        if self.overwrite && !self.dry_run {
-            self.warn_about_overwrites(copy).await?;
-        }
-
-        let mut report = UndoReport::default();
-        let result = copy.run(&mut report, &mut self.start_progress()).await;
-
-        let has_written = !self.dry_run && report.copied > 0;
-        if result.is_err() && has_written {
-            warn(INCOMPLETE)?;
-        }
-        result?;
-        Ok(report)
-    }
-
-    /// Uses a dry run to count the keys that `copy` would overwrite, and warns about them.
-    async fn warn_about_overwrites(&self, copy: PrefixCopy<'_>) -> anyhow::Result<()> {
-        let dry_run = PrefixCopy { mode: UndoMode { is_dry_run: true, ..copy.mode }, ..copy };
-        let mut report = UndoReport::default();
-        dry_run.run(&mut report, &mut self.start_progress()).await?;
-
-        if report.overwritten > 0 {
-            let keys = counted(report.overwritten, "existing key", "existing keys");
-            warn(&format!("--overwrite replaces {keys}"))?;
-        }
-        Ok(())
-    }
-
-    fn start_progress(&self) -> TerminalProgress {
-        TerminalProgress::start(self.progress, ProgressUnit::Entries, ProgressTotal::Unknown)
     }
 
     const fn mode(&self) -> UndoMode {
@@ -253,9 +192,9 @@ impl UndoCommand {
         }
 
         if self.output_args.is_json() {
-            report.print_json(source, self.mode())?;
+            output::print_json(report, source, self.mode())?;
         } else {
-            report.print_text(source, self.mode())?;
+            output::print_text(report, source, self.mode())?;
         }
 
         ensure!(
@@ -287,6 +226,14 @@ impl UndoCommand {
             format_time(source.stamp),
         );
         FatalError::new(Exit::NotFoundOrUnhealthy, message)
+    }
+}
+
+/// Adds a hint and an exit code to the error of a request. Other errors are returned unchanged.
+fn explain_undo(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<KeyCopyError>() {
+        Ok(error) => explain(error.source.clone()).context(error.to_string()),
+        Err(error) => error.downcast::<ClientError>().map_or_else(|other| other, explain),
     }
 }
 

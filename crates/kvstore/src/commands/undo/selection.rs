@@ -15,8 +15,9 @@ use kvstore_types::{
     redis_names::{database_prefix, is_shortened, split_database},
 };
 
-use crate::terminal::output::warn;
+use super::frontend::{UndoFrontend, UndoWarning};
 
+/// The keys that an undo copies, and the prefix that their copies get.
 pub(super) struct UndoSelection {
     /// The prefix of the stored keys, including that of the database.
     pub(super) prefix: String,
@@ -31,6 +32,9 @@ pub(super) struct UndoSelection {
 
 impl UndoSelection {
     /// With a database, each prefix refers to that database unless it starts with `db<n>:`.
+    ///
+    /// # Errors
+    /// Fails if `prefix` names another database than `database`.
     pub(super) fn new(
         prefix: &str,
         into: Option<&str>,
@@ -59,7 +63,11 @@ impl UndoSelection {
     }
 
     /// Returns the name that the copy of `key` gets on the server.
-    pub(super) fn destination(&self, key: NamedKey) -> Result<NamedKey, String> {
+    pub(super) fn destination(
+        &self,
+        key: NamedKey,
+        frontend: &dyn UndoFrontend,
+    ) -> Result<NamedKey, String> {
         if self.into == self.prefix {
             return Ok(key);
         }
@@ -67,12 +75,7 @@ impl UndoSelection {
         // A Redis name that is too long for a key is shortened with a hash. Without the full name,
         // the new prefix can only be applied to the shortened key.
         if key.redis_name.is_none() && is_shortened(key.key.as_str()) {
-            let message = format!(
-                "the original name of {:?} is not stored, so its copy is named after that \
-                 shortened key",
-                key.key
-            );
-            warn(&message).map_err(|error| error.to_string())?;
+            frontend.warn(UndoWarning::UnknownName(&key.key)).map_err(|error| error.to_string())?;
         }
         key.with_prefix(&self.prefix, &self.into)
     }

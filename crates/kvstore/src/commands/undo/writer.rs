@@ -17,6 +17,7 @@ use super::{
     collections::{CollectionCopyOutcome, copy_collection},
     expired_fields::uses_field_ttls,
     field_ttls::HashCopy,
+    frontend::UndoFrontend,
     key_copy::KeyCopy,
     mode::UndoMode,
     report::UndoReport,
@@ -26,12 +27,13 @@ pub(super) struct PageWriter<'a> {
     pub(super) source: &'a Session<'a>,
     pub(super) target: &'a Client,
     pub(super) mode: UndoMode,
+    pub(super) frontend: &'a dyn UndoFrontend,
     pub(super) report: &'a mut UndoReport,
 }
 
 impl PageWriter<'_> {
     pub(super) async fn write(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
-        let mut batch = BatchWriter::new(self.target, self.mode);
+        let mut batch = BatchWriter::new(self.target, self.mode, self.frontend);
         let mut small_hashes = Vec::new();
         for copy in copies {
             if copy.destination_exists && !self.mode.overwrites {
@@ -111,7 +113,7 @@ impl PageWriter<'_> {
                 // Only an error from the server can be specific to this key. Any other error ends
                 // the undo.
                 let client_error = error.downcast::<ClientError>()?;
-                copy.count_as_rejected(client_error, self.report)?;
+                copy.count_as_rejected(client_error, self.report, self.frontend)?;
             }
         }
         Ok(())
