@@ -1,22 +1,8 @@
 //! `kvstore undo`: restores a backup or an archive into a temporary store, and copies a prefix from
-//! there to a running server.
+//! there to a running server. The crate `kvstore_undo` does the copying.
 
-mod batch;
-mod collections;
-mod copy;
-mod expired_fields;
-mod field_ttls;
-mod frontend;
-mod key_copy;
-mod libraries;
-mod mode;
-mod operation;
 mod output;
-mod report;
-mod restored_store;
-mod selection;
 mod source;
-mod writer;
 
 use std::path::PathBuf;
 
@@ -27,13 +13,10 @@ use kvstore_client::{Client, ClientError, PageQuery};
 use kvstore_storage::Position;
 use kvstore_transfer::read_libraries;
 use kvstore_types::limits::REDIS_DATABASES;
+use kvstore_undo::{KeyCopyError, RestoredStore, Undo, UndoMode, UndoReport, UndoSelection};
 
 pub(super) use self::output::INCOMPLETE;
-use self::{
-    key_copy::KeyCopyError, mode::UndoMode, operation::Undo, output::UndoTerminal,
-    report::UndoReport, restored_store::RestoredStore, selection::UndoSelection,
-    source::UndoSource,
-};
+use self::{output::UndoTerminal, source::UndoSource};
 use super::{key_args::KeySyntaxArgs, temporary_dir::TemporaryDir};
 use crate::{
     client_args::{hints::explain, server::ServerArgs},

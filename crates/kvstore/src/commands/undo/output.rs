@@ -6,16 +6,13 @@ use kvstore_archive::format_time;
 use kvstore_storage::Position;
 use kvstore_transfer::{ProgressReporter, ProgressTotal, ProgressUnit};
 use kvstore_types::Key;
+use kvstore_undo::{
+    LibraryReport, UNDO_KEPT_KEYS_MAX, UndoFrontend, UndoMode, UndoReport, UndoWarning,
+};
 use serde_json::json;
 
-use super::{
-    frontend::{UndoFrontend, UndoWarning},
-    libraries::LibraryReport,
-    mode::UndoMode,
-    report::UndoReport,
-};
 use crate::{
-    limits::{UNDO_KEPT_KEYS_MAX, UNDO_KEPT_KEYS_SHOWN_MAX},
+    limits::UNDO_KEPT_KEYS_SHOWN_MAX,
     terminal::{
         output::{counted, print_json_line, warn},
         progress::{ProgressMode, TerminalProgress},

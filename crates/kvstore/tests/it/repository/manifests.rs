@@ -29,6 +29,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["kvstore-client", "kvstore-storage", "kvstore-text", "kvstore-tls", "kvstore-types"],
     ),
     (
+        "kvstore-undo",
+        &[
+            "kvstore-archive",
+            "kvstore-client",
+            "kvstore-embedded",
+            "kvstore-service",
+            "kvstore-storage",
+            "kvstore-transfer",
+            "kvstore-types",
+        ],
+    ),
+    (
         "kvstore",
         &[
             "kvstore-api",
@@ -45,6 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kvstore-tls",
             "kvstore-transfer",
             "kvstore-types",
+            "kvstore-undo",
         ],
     ),
     // The tools test and measure the server from the outside.

@@ -5,7 +5,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kvstore_client::{Client, EncodedItems};
 use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, ItemsRequest, send_items};
 
-use super::{
+use crate::{
     collections::new_idempotency_key,
     frontend::UndoFrontend,
     key_copy::{KeyCopy, concerns_some_keys},
@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Collects entries until they fill one request.
-pub(super) struct BatchWriter<'a> {
+pub(crate) struct BatchWriter<'a> {
     target: &'a Client,
     mode: UndoMode,
     frontend: &'a dyn UndoFrontend,
@@ -39,7 +39,7 @@ struct PutItem<'a> {
 }
 
 impl<'a> BatchWriter<'a> {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         target: &'a Client,
         mode: UndoMode,
         frontend: &'a dyn UndoFrontend,
@@ -48,7 +48,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Adds `copy` to the batch. If the value does not fit, writes the batch first.
-    pub(super) async fn add(
+    pub(crate) async fn add(
         &mut self,
         copy: &'a KeyCopy,
         report: &mut UndoReport,
@@ -64,7 +64,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Writes the pending entries.
-    pub(super) async fn flush(&mut self, report: &mut UndoReport) -> anyhow::Result<()> {
+    pub(crate) async fn flush(&mut self, report: &mut UndoReport) -> anyhow::Result<()> {
         let batch = std::mem::take(&mut self.pending);
         self.pending_value_bytes = 0;
         if batch.is_empty() {

@@ -4,41 +4,41 @@ use kvstore_client::{ClientError, CollectionSummary};
 use kvstore_transfer::NamedKey;
 use kvstore_types::{Entry, Key, MediaType};
 
-use super::{frontend::UndoFrontend, report::UndoReport};
+use crate::{frontend::UndoFrontend, report::UndoReport};
 
 /// A request for one key has failed for a reason that would affect the other keys too.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot copy {key:?}")]
-pub(super) struct KeyCopyError {
-    pub(super) key: Key,
-    pub(super) source: ClientError,
+pub struct KeyCopyError {
+    pub key: Key,
+    pub source: ClientError,
 }
 
 /// An entry of the source and its destination.
-pub(super) struct KeyCopy {
-    pub(super) entry: Entry,
-    pub(super) to: NamedKey,
+pub(crate) struct KeyCopy {
+    pub(crate) entry: Entry,
+    pub(crate) to: NamedKey,
     /// Whether the server had the destination when the page was compared.
-    pub(super) destination_exists: bool,
+    pub(crate) destination_exists: bool,
 }
 
 impl KeyCopy {
     /// Returns the value, which is empty in a dry run because that reads only the headers.
-    pub(super) fn value(&self) -> &[u8] {
+    pub(crate) fn value(&self) -> &[u8] {
         self.entry.value.as_deref().unwrap_or_default()
     }
 
-    pub(super) fn content_type(&self) -> Option<&str> {
+    pub(crate) fn content_type(&self) -> Option<&str> {
         self.entry.media_type.as_ref().map(MediaType::as_str)
     }
 
     /// Returns whether the entry is a collection whose elements are stored outside the entry.
-    pub(super) fn is_paged_collection(&self) -> bool {
+    pub(crate) fn is_paged_collection(&self) -> bool {
         CollectionSummary::of(self.content_type(), self.value())
             .is_some_and(|summary| summary.is_paged)
     }
 
-    pub(super) fn count_as_copied(&self, report: &mut UndoReport) {
+    pub(crate) fn count_as_copied(&self, report: &mut UndoReport) {
         report.copied += 1;
         if self.destination_exists {
             report.overwritten += 1;
@@ -46,7 +46,7 @@ impl KeyCopy {
     }
 
     /// Counts a key whose value on the server stays in place.
-    pub(super) fn count_as_kept(&self, report: &mut UndoReport) {
+    pub(crate) fn count_as_kept(&self, report: &mut UndoReport) {
         report.keep(&self.to.key, &self.entry);
     }
 
@@ -54,7 +54,7 @@ impl KeyCopy {
     ///
     /// # Errors
     /// Returns the error if it would affect the other keys too, which ends the undo.
-    pub(super) fn count_as_rejected(
+    pub(crate) fn count_as_rejected(
         &self,
         error: ClientError,
         report: &mut UndoReport,
@@ -73,6 +73,6 @@ impl KeyCopy {
 
 /// Returns whether individual items can cause the error, so that the others may succeed without
 /// them. The statuses mean an invalid item, a failed precondition, and too much data.
-pub(super) const fn concerns_some_keys(error: &ClientError) -> bool {
+pub(crate) const fn concerns_some_keys(error: &ClientError) -> bool {
     matches!(error.status(), Some(400 | 412 | 413))
 }

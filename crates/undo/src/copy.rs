@@ -10,18 +10,18 @@ use kvstore_storage::{Clock as _, SystemClock};
 use kvstore_transfer::{IMPORT_BATCH_ITEMS_MAX, NamedKey, ProgressAmount};
 use kvstore_types::{Consistency, Entry, Key, KeyRange, Projection, RangeQuery, Timestamp, escape};
 
-use super::{
+use crate::{
     expired_fields::without_expired_fields, frontend::UndoFrontend, key_copy::KeyCopy,
     mode::UndoMode, report::UndoReport, selection::UndoSelection, writer::PageWriter,
 };
 
 #[derive(Clone, Copy)]
-pub(super) struct PrefixCopy<'a> {
-    pub(super) source: &'a Session<'a>,
-    pub(super) target: &'a Client,
-    pub(super) selection: &'a UndoSelection,
-    pub(super) mode: UndoMode,
-    pub(super) frontend: &'a dyn UndoFrontend,
+pub(crate) struct PrefixCopy<'a> {
+    pub(crate) source: &'a Session<'a>,
+    pub(crate) target: &'a Client,
+    pub(crate) selection: &'a UndoSelection,
+    pub(crate) mode: UndoMode,
+    pub(crate) frontend: &'a dyn UndoFrontend,
 }
 
 /// The selected, unexpired entries on one page of the source.
@@ -36,7 +36,7 @@ struct SourcePage {
 
 impl PrefixCopy<'_> {
     /// Copies all pages. After an error, `report` shows what had been done until then.
-    pub(super) async fn run(&self, report: &mut UndoReport) -> anyhow::Result<()> {
+    pub(crate) async fn run(&self, report: &mut UndoReport) -> anyhow::Result<()> {
         let mut query = RangeQuery {
             limit: IMPORT_BATCH_ITEMS_MAX,
             projection: if self.mode.is_dry_run { Projection::Header } else { Projection::Full },

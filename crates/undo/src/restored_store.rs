@@ -10,7 +10,7 @@ use kvstore_storage::{OpenError, Store, SystemClock};
 use kvstore_types::Consistency;
 
 /// A temporary store with the data that an undo copies.
-pub(super) struct RestoredStore {
+pub struct RestoredStore {
     store: Arc<dyn Store>,
     service: Service,
 }
@@ -20,7 +20,7 @@ impl RestoredStore {
     ///
     /// # Errors
     /// Fails if the directory is unusable or corrupt.
-    pub(super) fn open(data_dir: &Path) -> Result<Self, OpenError> {
+    pub fn open(data_dir: &Path) -> Result<Self, OpenError> {
         let config = EmbeddedConfig::new(data_dir);
         let store = open_embedded(&config, Arc::new(SystemClock::default()))?;
 
@@ -32,13 +32,13 @@ impl RestoredStore {
     }
 
     /// Stops the store, so that its directory can be deleted.
-    pub(super) async fn close(self) {
+    pub async fn close(self) {
         // The data is temporary, so a failure to flush it does not matter.
         let _ = self.store.shutdown().await;
     }
 
     /// Calls `read` with a session that has full access.
-    pub(super) async fn with_session<T>(
+    pub(crate) async fn with_session<T>(
         &self,
         read: impl AsyncFnOnce(&Session<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {

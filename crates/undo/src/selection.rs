@@ -15,19 +15,19 @@ use kvstore_types::{
     redis_names::{database_prefix, is_shortened, split_database},
 };
 
-use super::frontend::{UndoFrontend, UndoWarning};
+use crate::frontend::{UndoFrontend, UndoWarning};
 
 /// The keys that an undo copies, and the prefix that their copies get.
-pub(super) struct UndoSelection {
+pub struct UndoSelection {
     /// The prefix of the stored keys, including that of the database.
-    pub(super) prefix: String,
+    pub(crate) prefix: String,
     /// The prefix that replaces `prefix`.
-    pub(super) into: String,
+    pub into: String,
     /// The database in `--database`. The prefix alone cannot select database 0, because an empty
     /// prefix also matches the keys of all other databases.
     database: Option<u8>,
     /// The keys that the revisions in `--deleted-at` deleted, or `None` without that option.
-    pub(super) deleted: Option<HashSet<Key>>,
+    pub deleted: Option<HashSet<Key>>,
 }
 
 impl UndoSelection {
@@ -35,11 +35,7 @@ impl UndoSelection {
     ///
     /// # Errors
     /// Fails if `prefix` names another database than `database`.
-    pub(super) fn new(
-        prefix: &str,
-        into: Option<&str>,
-        database: Option<u8>,
-    ) -> anyhow::Result<Self> {
+    pub fn new(prefix: &str, into: Option<&str>, database: Option<u8>) -> anyhow::Result<Self> {
         let into = match into {
             Some(into) => qualify_destination(into, database),
             None => qualify_prefix(prefix, database),
@@ -56,14 +52,14 @@ impl UndoSelection {
         Ok(Self { prefix, into, database, deleted: None })
     }
 
-    pub(super) fn includes(&self, key: &Key) -> bool {
+    pub(crate) fn includes(&self, key: &Key) -> bool {
         let is_in_database =
             self.database.is_none_or(|database| database_of(key.as_str()) == database);
         is_in_database && self.deleted.as_ref().is_none_or(|deleted| deleted.contains(key))
     }
 
     /// Returns the name that the copy of `key` gets on the server.
-    pub(super) fn destination(
+    pub(crate) fn destination(
         &self,
         key: NamedKey,
         frontend: &dyn UndoFrontend,

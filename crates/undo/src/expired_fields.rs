@@ -15,13 +15,13 @@ struct SmallHash<'a> {
     elements: Vec<Vec<&'a RawValue>>,
 }
 
-pub(super) fn uses_field_ttls(entry: &Entry) -> bool {
+pub(crate) fn uses_field_ttls(entry: &Entry) -> bool {
     entry.value.as_ref().is_some_and(|head| has_field_ttls(entry.media_type.as_ref(), head))
 }
 
 /// Converts a small hash to a JSON object if all of its fields with TTLs have expired. Returns
 /// `None` if no other field remains. Any other entry is returned as it is.
-pub(super) fn without_expired_fields(entry: Entry, now: Timestamp) -> Option<Entry> {
+pub(crate) fn without_expired_fields(entry: Entry, now: Timestamp) -> Option<Entry> {
     let Some(hash) = SmallHash::parse(&entry) else { return Some(entry) };
 
     let mut members = Vec::new();

@@ -7,7 +7,7 @@ use kvstore_transfer::ProgressReporter;
 use kvstore_types::Key;
 
 /// Shows the progress and the warnings of an undo to the user.
-pub(super) trait UndoFrontend {
+pub trait UndoFrontend {
     /// Starts reporting one pass over the selected keys, whose number is unknown.
     fn start_progress(&self) -> Box<dyn ProgressReporter>;
 
@@ -20,7 +20,7 @@ pub(super) trait UndoFrontend {
 
 /// Something that the user must learn while an undo runs.
 #[derive(Clone, Copy)]
-pub(super) enum UndoWarning<'a> {
+pub enum UndoWarning<'a> {
     /// The undo is about to replace this many existing keys.
     Overwrites(u64),
     /// The full Redis name of this shortened key is not stored, so its copy is named after the key.

@@ -5,23 +5,23 @@ use kvstore_service::Session;
 use kvstore_transfer::{read_libraries, store_libraries};
 use serde::Serialize;
 
-use super::{
+use crate::{
     frontend::{UndoFrontend, UndoWarning},
     mode::UndoMode,
 };
 
 /// The names of the source's libraries, by what the undo has done with them.
 #[derive(Default, Serialize)]
-pub(super) struct LibraryReport {
+pub struct LibraryReport {
     /// These were written, and include the overwritten libraries.
-    pub(super) copied: Vec<String>,
+    pub copied: Vec<String>,
     /// These exist on the server, and were left unchanged.
-    pub(super) kept: Vec<String>,
+    pub kept: Vec<String>,
     /// The server has rejected these.
-    pub(super) failed: Vec<String>,
+    pub failed: Vec<String>,
 }
 
-pub(super) async fn copy_libraries(
+pub(crate) async fn copy_libraries(
     source: &Session<'_>,
     target: &Client,
     mode: UndoMode,
@@ -57,7 +57,7 @@ pub(super) async fn copy_libraries(
 }
 
 impl LibraryReport {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.copied.is_empty() && self.kept.is_empty() && self.failed.is_empty()
     }
 }

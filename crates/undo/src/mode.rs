@@ -2,9 +2,9 @@
 
 /// How an undo treats the server.
 #[derive(Clone, Copy)]
-pub(super) struct UndoMode {
+pub struct UndoMode {
     /// Whether existing keys and libraries are replaced instead of kept.
-    pub(super) overwrites: bool,
+    pub overwrites: bool,
     /// Whether the undo only counts what it would write.
-    pub(super) is_dry_run: bool,
+    pub is_dry_run: bool,
 }

@@ -12,7 +12,7 @@ use kvstore_client::{Client, ClientError};
 use kvstore_service::Session;
 use kvstore_transfer::IMPORT_BATCH_BYTES_MAX;
 
-use super::{
+use crate::{
     batch::BatchWriter,
     collections::{CollectionCopyOutcome, copy_collection},
     expired_fields::uses_field_ttls,
@@ -23,16 +23,16 @@ use super::{
     report::UndoReport,
 };
 
-pub(super) struct PageWriter<'a> {
-    pub(super) source: &'a Session<'a>,
-    pub(super) target: &'a Client,
-    pub(super) mode: UndoMode,
-    pub(super) frontend: &'a dyn UndoFrontend,
-    pub(super) report: &'a mut UndoReport,
+pub(crate) struct PageWriter<'a> {
+    pub(crate) source: &'a Session<'a>,
+    pub(crate) target: &'a Client,
+    pub(crate) mode: UndoMode,
+    pub(crate) frontend: &'a dyn UndoFrontend,
+    pub(crate) report: &'a mut UndoReport,
 }
 
 impl PageWriter<'_> {
-    pub(super) async fn write(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
+    pub(crate) async fn write(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
         let mut batch = BatchWriter::new(self.target, self.mode, self.frontend);
         let mut small_hashes = Vec::new();
         for copy in copies {

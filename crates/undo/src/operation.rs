@@ -3,7 +3,7 @@
 use kvstore_client::Client;
 use kvstore_service::Session;
 
-use super::{
+use crate::{
     copy::PrefixCopy,
     frontend::{UndoFrontend, UndoWarning},
     libraries::copy_libraries,
@@ -14,14 +14,14 @@ use super::{
 };
 
 /// What to copy from a restored store to a server.
-pub(super) struct Undo<'a> {
-    pub(super) source: &'a RestoredStore,
-    pub(super) target: &'a Client,
+pub struct Undo<'a> {
+    pub source: &'a RestoredStore,
+    pub target: &'a Client,
     /// The keys to copy, or `None` to copy no keys.
-    pub(super) keys: Option<&'a UndoSelection>,
+    pub keys: Option<&'a UndoSelection>,
     /// Whether to copy the libraries of Redis functions.
-    pub(super) copies_libraries: bool,
-    pub(super) mode: UndoMode,
+    pub copies_libraries: bool,
+    pub mode: UndoMode,
 }
 
 impl Undo<'_> {
@@ -31,7 +31,7 @@ impl Undo<'_> {
     /// # Errors
     /// Fails if the source cannot be read, or if a request fails for a reason that affects all keys.
     /// The error of a request is a `ClientError` or a `KeyCopyError`.
-    pub(super) async fn run(&self, frontend: &dyn UndoFrontend) -> anyhow::Result<UndoReport> {
+    pub async fn run(&self, frontend: &dyn UndoFrontend) -> anyhow::Result<UndoReport> {
         self.source.with_session(async |source| self.copy(source, frontend).await).await
     }
 

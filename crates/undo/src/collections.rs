@@ -14,7 +14,7 @@ use kvstore_service::{ElementsOutcome, ElementsPage, ElementsQuery, Session};
 use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
 use kvstore_types::{CollectionKind, Entry, Expiry, IdempotencyKey, Key, Ttl};
 
-pub(super) enum CollectionCopyOutcome {
+pub(crate) enum CollectionCopyOutcome {
     Copied,
     /// The collection expired in the source during the copy.
     Expired,
@@ -24,7 +24,7 @@ pub(super) enum CollectionCopyOutcome {
 ///
 /// # Errors
 /// Returns the client's `ConditionFailed` if the key exists and was kept.
-pub(super) async fn copy_collection(
+pub(crate) async fn copy_collection(
     source: &Session<'_>,
     head: &Entry,
     client: &Client,
@@ -58,7 +58,7 @@ pub(super) async fn copy_collection(
 }
 
 /// Returns the options for the request that moves the hidden copy of `head` to its key.
-pub(super) fn commit_options(
+pub(crate) fn commit_options(
     stage: &IdempotencyKey,
     head: &Entry,
     to: &NamedKey,
@@ -73,7 +73,7 @@ pub(super) fn commit_options(
 }
 
 /// Returns the error message for a hidden copy that has expired before it was complete.
-pub(super) fn expired_copy(key: &Key) -> String {
+pub(crate) fn expired_copy(key: &Key) -> String {
     format!("the copy of {key:?} paused for so long that it expired; run the command again")
 }
 
@@ -109,12 +109,12 @@ async fn append_page(
     Ok(())
 }
 
-pub(super) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
+pub(crate) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
     Ok(IdempotencyKey::new(&format!("undo-{:032x}", rand::random::<u128>()))?)
 }
 
 /// Returns the options for one request to the hidden copy that `stage` identifies.
-pub(super) fn staged_options(stage: &IdempotencyKey) -> anyhow::Result<AppendOptions> {
+pub(crate) fn staged_options(stage: &IdempotencyKey) -> anyhow::Result<AppendOptions> {
     let mut options = AppendOptions::default();
     options.idempotency = Some(new_idempotency_key()?);
     options.stage = Some(stage.as_str().into());

@@ -17,7 +17,7 @@ use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
 use kvstore_types::{CollectionKind, Entry, MediaType};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::collections::{
+use crate::collections::{
     CollectionCopyOutcome::{self, Copied, Expired},
     commit_options, expired_copy, new_idempotency_key, staged_options,
 };
@@ -30,13 +30,13 @@ const BAD_REQUEST: u16 = 400;
 const CONFLICT: u16 = 409;
 
 /// The copy of one hash to a server.
-pub(super) struct HashCopy<'a> {
-    pub(super) source: &'a Session<'a>,
+pub(crate) struct HashCopy<'a> {
+    pub(crate) source: &'a Session<'a>,
     /// The entry of the hash in `source`.
-    pub(super) head: &'a Entry,
-    pub(super) client: &'a Client,
-    pub(super) to: &'a NamedKey,
-    pub(super) overwrites: bool,
+    pub(crate) head: &'a Entry,
+    pub(crate) client: &'a Client,
+    pub(crate) to: &'a NamedKey,
+    pub(crate) overwrites: bool,
 }
 
 enum SmallCopyOutcome {
@@ -56,7 +56,7 @@ impl HashCopy<'_> {
     ///
     /// # Errors
     /// Returns the client's `ConditionFailed` if the key exists and was kept.
-    pub(super) async fn run(self) -> anyhow::Result<CollectionCopyOutcome> {
+    pub(crate) async fn run(self) -> anyhow::Result<CollectionCopyOutcome> {
         let content_type = self.head.media_type.as_ref().map(MediaType::as_str);
         let head = self.head.value.as_deref().unwrap_or_default();
         let is_small = CollectionSummary::of(content_type, head).is_some_and(|it| !it.is_paged);
