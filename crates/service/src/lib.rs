@@ -45,10 +45,10 @@ pub use entries::read_range::delimited::{DelimitedPage, DelimitedQuery};
 pub use entries::read_range::previews::PreviewPage;
 pub use entries::read_value::ReadValueResult;
 pub use kvstore_storage::{
-    ArchiveHealth, Budget, ClusterStatus, CompactionProgress, Destination, DiskShortage,
-    ForwardTopic, ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection,
-    RejectionClass, RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError,
-    StoreState, StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
+    ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
+    ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
+    RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError, StoreState,
+    StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
 };
 pub use kvstore_structures::Audience;
 pub use kvstore_structures::Caller;

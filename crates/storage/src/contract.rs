@@ -122,9 +122,9 @@
 //! - C35. If a store provides a snapshot, all reads of it see the same writes. Those include every
 //!   write that an earlier read on the same node has seen. A snapshot does not delay writes.
 //!
-//! **Key locks**
-//! - C38. A key lock changes the outcome of no read or write. It delays neither reads nor the writes
-//!   of its own node, and it delays other writes only for a limited time, even if its node hangs.
+//! **Turns on keys**
+//! - C38. A turn changes the outcome of no read or write. It delays neither reads nor the writes of
+//!   its own node, and it delays other writes only for a limited time, even if its node hangs.
 //!
 //! **Traces of writes**
 //! - C39. If a store supports `read_last_writes`, each put or delete that changes a key also changes
@@ -132,12 +132,12 @@
 //!
 //! **Stores with shards**
 //!
-//! A store that sends requests to its shards (`Store::has_shards`) has no change feed (C30) and no
+//! A store that sends requests to its shards (`Store::shards`) has no change feed (C30) and no
 //! `common_snapshot`. It also weakens these clauses:
 //! - C17 holds if a clock is set back only for entries that have been seen expired for a second.
 //! - C20 detects different mutations only if both batches have the same smallest key.
 //! - C27 may not notice a write that another node makes within a second of a restore.
-//! - C36 does not hold, because nodes allocate revisions in blocks.
+//! - C36 does not hold, because nodes allocate revisions in blocks (`revision_boundary`).
 //!
 //! **Engines**
 //! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error

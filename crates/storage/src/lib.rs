@@ -54,7 +54,7 @@ pub use position::Position;
 pub use rejection::{Rejection, RejectionClass, RejectionReason};
 pub use start_order::StartOrder;
 pub use store::{
-    NO_CHANGE_FEED, StartedRead, Store, ValueVisitor,
+    StartedRead, Store, ValueVisitor,
     archive::{
         ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogCheckpoint, LogRecord,
         RecordId, RestorePoint, RestoreSink,
@@ -63,6 +63,7 @@ pub use store::{
         BackingStore, CacheWriteGuard, FIRST_EPOCH, Fence, FenceAgreement, FenceNode,
         FenceOperation, NodeId,
     },
+    change_feed::{ChangeFeed, NO_CHANGE_FEED},
     client_presence::ClientPresence,
     cluster::{
         ClusterNode,
@@ -71,10 +72,10 @@ pub use store::{
     },
     compaction::{CompactionError, CompactionProgress, CompactionReporter},
     confirmed_time::{ConfirmedTime, SkippedTime},
-    destination::Destination,
-    key_lock::StoreKeyLock,
-    last_writes::LastWrites,
+    key_turn::{BusyKeys, KeyTurn},
+    last_writes::{LastWrites, NO_LAST_WRITES},
     maintenance::Maintenance,
+    shards::{Destination, Shards},
     snapshot::StoreSnapshot,
     status::{CacheStatus, StoreCapabilities, StoreState, StoreStatus},
 };

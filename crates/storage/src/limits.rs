@@ -48,8 +48,8 @@ pub(crate) const NAMES_SHOWN_MAX: usize = 3;
 pub(crate) const REMOVAL_ATTEMPTS_MAX: usize = 100;
 /// How long the cleanup after a signal waits for a step that creates directories.
 pub(crate) const CREATION_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The maximum number of keys in one [`StoreKeyLock`](crate::StoreKeyLock). PostgreSQL has room for
-/// 64 locks per connection.
+/// The maximum number of changed keys that a [`KeyTurn`](crate::KeyTurn) must include. PostgreSQL has
+/// room for 64 locks per connection.
 pub const STORE_LOCK_KEYS_MAX: usize = 16;
 
 /// A node that has not confirmed its Redis clients for this long is assumed to have none.

@@ -1,6 +1,6 @@
 //! Cases for C11 and for each individual condition, with one writer at a time.
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{BusyKeys, StoreError};
 use kvstore_types::{FailedCondition, Item, Kind, Mutation, Outcome, Revision};
 
 use super::{
@@ -200,7 +200,8 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
 
 async fn key_lock_changes_no_outcome(harness: TestStore) -> Result<(), CaseError> {
     let old = harness.put("busy", "1").await?.revision;
-    let lock = harness.store.lock_keys(&[key_of("busy")?, key_of("missing")?]).await;
+    let keys = [key_of("busy")?, key_of("missing")?];
+    let lock = harness.store.take_turn(BusyKeys { changed: &keys, of_write: &keys }).await;
 
     harness.put("busy", "2").await?;
     let outcome = harness.write(vec![if_revision(old, put("busy", "3"))]).await?;

@@ -134,7 +134,7 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
         ("empty value", vec![put_ttl("key", "", 60)]),
         ("boundary between key and value", vec![put_ttl("ke", "y1", 60)]),
     ];
-    let has_shards = harness.store.has_shards();
+    let has_shards = harness.store.shards().is_some();
     for (difference, items) in others {
         if has_shards && items.iter().map(|item| item.key.as_str()).min() != Some("key") {
             continue;

@@ -74,7 +74,7 @@ async fn latest_revision_separates_the_writes_of_one_node(
 }
 
 async fn check_latest_revision(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
-    if nodes[0].store.has_shards() {
+    if !nodes[0].store.capabilities().revision_boundary {
         return Err(CaseError::Skipped("the store allocates revisions in blocks"));
     }
 
@@ -213,7 +213,8 @@ async fn retry_on_the_other_node_gets_the_original_outcome(
             "the outcome of the retry"
         );
         // A store with shards compares only requests with the same smallest key (C20).
-        let key = if nodes[0].store.has_shards() { format!("key-{round}") } else { "else".into() };
+        let key =
+            if nodes[0].store.shards().is_some() { format!("key-{round}") } else { "else".into() };
         let other = nodes[(round + 1) % 2]
             .write_with_idempotency_key(vec![put(&key, "1")], &idempotency_key)
             .await?;

@@ -13,7 +13,10 @@ use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
     Budget, ReservedRead, Service, ServiceLimits, Store, StoreError, StoreStatus,
 };
-use kvstore_storage::{Maintenance, ManualClock, TimeLimits};
+use kvstore_storage::{
+    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
+    ManualClock, NO_LAST_WRITES, Shards, SkippedTime, SpaceClass, StoreSnapshot, TimeLimits,
+};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -385,9 +388,10 @@ impl Store for FaultyStore {
         self.inner.read(key, projection, consistency).await
     }
 
-    async fn read_many(
+    async fn read_values_and_headers(
         &self,
         keys: &[Key],
+        _: usize,
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.inject_fault().await?;
@@ -403,7 +407,7 @@ impl Store for FaultyStore {
         self.inner.read_range(scan, consistency).await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         self.inject_fault().await?;
         self.inner.write(batch).await
     }
@@ -442,5 +446,61 @@ impl Store for FaultyStore {
 
     async fn failed(&self) -> String {
         self.inner.failed().await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        Ok(None)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    async fn reject_waiting_writes(&self) {}
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        None
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
     }
 }

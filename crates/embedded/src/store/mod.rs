@@ -14,9 +14,10 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, Maintenance, NO_CHANGE_FEED,
-    RejectionReason, ReservedRead, SkippedTime, SpaceClass, StartedRead, Store, StoreCapabilities,
-    StoreError, StoreSnapshot, StoreState, StoreStatus,
+    ArchiveRole, ArchiveSource, BusyKeys, ChangeFeed, Checkpoint, ClientPresence, Clock,
+    ClusterNode, CompactionReporter, KeyTurn, LastWrites, Maintenance, NO_CHANGE_FEED,
+    NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
+    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -101,14 +102,6 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.read(key, projection, self.writer.time.now())
     }
 
-    async fn read_many(
-        &self,
-        keys: &[Key],
-        _: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.reads.read_many(keys, keys.len(), self.writer.time.now()).await
-    }
-
     async fn read_values_and_headers(
         &self,
         keys: &[Key],
@@ -143,11 +136,6 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.snapshot(self.writer.time.now()).await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let class = SpaceClass::of(&batch);
-        self.writer.write(batch, class, &self.reads).await
-    }
-
     async fn write_as(
         &self,
         batch: Arc<WriteBatch>,
@@ -158,22 +146,6 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         self.writer.restore(batch).await
-    }
-
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        self.engine.change_feed().map(drop).ok_or(NO_CHANGE_FEED)
-    }
-
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGE_FEED)
-    }
-
-    async fn read_changes(
-        &self,
-        query: FeedQuery,
-        wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        self.reads.changes(query, wait).await
     }
 
     async fn read_retained(
@@ -199,7 +171,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
     }
 
     fn capabilities(&self) -> StoreCapabilities {
-        StoreCapabilities { store_wide_order: true, common_snapshot: true }
+        StoreCapabilities::ALL
     }
 
     fn status(&self) -> StoreStatus {
@@ -254,6 +226,53 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         Some(self)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        Some(self)
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
+    }
+}
+
+#[async_trait]
+impl<E: Engine> ChangeFeed for EmbeddedStore<E> {
+    fn check(&self) -> Result<(), StoreError> {
+        self.engine.change_feed().map(drop).ok_or(NO_CHANGE_FEED)
+    }
+
+    async fn end(&self) -> Result<FeedCursor, StoreError> {
+        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGE_FEED)
+    }
+
+    async fn changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        self.reads.changes(query, wait).await
     }
 }
 

@@ -7,13 +7,14 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, ClientPresence, Fence, FenceOperation, LastWrites, NodeId,
-    OpenError, RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock,
-    StoreSnapshot, StoreState, StoreStatus, long_work,
+    BackingStore, BusyKeys, CacheWriteGuard, ClientPresence, ClusterNode, Fence, FenceOperation,
+    KeyTurn, LastWrites, Maintenance, NodeId, OpenError, RejectionReason, ReservedRead, Shards,
+    SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState,
+    StoreStatus, long_work,
 };
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
-    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, Timestamp, WriteBatch,
 };
 
 use super::{
@@ -251,14 +252,6 @@ impl Store for PostgresStore {
         }
     }
 
-    async fn read_many(
-        &self,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.read_values_and_headers(keys, keys.len(), consistency).await
-    }
-
     async fn read_values_and_headers(
         &self,
         keys: &[Key],
@@ -287,17 +280,21 @@ impl Store for PostgresStore {
         self.snapshots.begin().await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         match &self.router {
             Some(router) => router.write(batch).await,
             None => self.table.queue.submit(batch, None).await,
         }
     }
 
-    async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
+    async fn take_turn(&self, keys: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        if keys.changed.is_empty() {
+            return None;
+        }
+
         match &self.router {
-            Some(router) => router.lock_keys(keys).await,
-            None => self.table.key_locks.acquire(keys).await,
+            Some(router) => router.lock_keys(keys.changed).await,
+            None => self.table.key_locks.acquire(keys.changed).await,
         }
     }
 
@@ -309,24 +306,8 @@ impl Store for PostgresStore {
         self.clock.estimate()
     }
 
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        self.feed.check()
-    }
-
     fn client_presence(&self) -> Option<&dyn ClientPresence> {
         Some(&self.presence)
-    }
-
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.feed.end().await
-    }
-
-    async fn read_changes(
-        &self,
-        query: FeedQuery,
-        wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        self.feed.read(query, wait).await
     }
 
     fn applied_revision(&self) -> Revision {
@@ -337,16 +318,10 @@ impl Store for PostgresStore {
         self.revisions.sample_last_allocated().await.map(Revision)
     }
 
-    fn has_shards(&self) -> bool {
-        self.router.is_some()
-    }
-
-    fn shard_of(&self, key: &Key) -> u64 {
-        self.router.as_ref().map_or(0, |router| router.shard_of(key))
-    }
-
     fn capabilities(&self) -> StoreCapabilities {
         StoreCapabilities {
+            local_data: false,
+            revision_boundary: self.router.is_none(),
             store_wide_order: false,
             common_snapshot: !self.pool.features().is_distributed() && self.router.is_none(),
         }
@@ -417,5 +392,40 @@ impl Store for PostgresStore {
     async fn failed(&self) -> String {
         // This store never fails permanently, because each request tries the database again.
         std::future::pending().await
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        // An entry that a client has seen as expired stays expired (`store_clock.rs`).
+        None
+    }
+
+    fn change_feed(&self) -> Option<&dyn kvstore_storage::ChangeFeed> {
+        Some(&self.feed)
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        Some(self.router.as_deref()?)
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        None
     }
 }

@@ -8,12 +8,13 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, CacheStatus, CacheWriteGuard, ClientPresence, LastWrites, OpenError,
-    ReservedRead, Store, StoreCapabilities, StoreError, StoreKeyLock, StoreSnapshot, StoreStatus,
+    BackingStore, BusyKeys, CacheStatus, CacheWriteGuard, ChangeFeed, ClientPresence, ClusterNode,
+    KeyTurn, LastWrites, Maintenance, OpenError, ReservedRead, Shards, SkippedTime, SpaceClass,
+    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
-    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
+    Consistency, Entry, Key, Mutation, Outcome, Page, Projection, RangeQuery, RestoreBatch,
+    RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::task::AbortHandle;
 
@@ -105,14 +106,6 @@ impl Store for CachedStore {
         self.backing_store().read(key, projection, consistency).await
     }
 
-    async fn read_many(
-        &self,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.backing_store().read_many(keys, consistency).await
-    }
-
     async fn read_values_and_headers(
         &self,
         keys: &[Key],
@@ -138,7 +131,7 @@ impl Store for CachedStore {
         self.backing_store().snapshot().await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         // The keys that a transaction has only read stay in the cache.
         let changed = batch.items().iter().filter(|item| item.mutation != Mutation::Check);
         let keys: Vec<&Key> = changed.map(|item| &item.key).collect();
@@ -146,8 +139,8 @@ impl Store for CachedStore {
         self.backing_store().write_guarded(batch, protection).await
     }
 
-    async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
-        self.backing_store().lock_keys(keys).await
+    async fn take_turn(&self, keys: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        self.backing_store().take_turn(keys).await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
@@ -159,24 +152,8 @@ impl Store for CachedStore {
         self.backing_store().time()
     }
 
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        self.backing_store().check_change_feed()
-    }
-
     fn client_presence(&self) -> Option<&dyn ClientPresence> {
         self.backing_store().client_presence()
-    }
-
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.backing_store().changes_end().await
-    }
-
-    async fn read_changes(
-        &self,
-        query: FeedQuery,
-        wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        self.backing_store().read_changes(query, wait).await
     }
 
     fn applied_revision(&self) -> Revision {
@@ -185,14 +162,6 @@ impl Store for CachedStore {
 
     async fn latest_revision(&self) -> Result<Revision, StoreError> {
         self.backing_store().latest_revision().await
-    }
-
-    fn has_shards(&self) -> bool {
-        self.backing_store().has_shards()
-    }
-
-    fn shard_of(&self, key: &Key) -> u64 {
-        self.backing_store().shard_of(key)
     }
 
     fn capabilities(&self) -> StoreCapabilities {
@@ -229,6 +198,40 @@ impl Store for CachedStore {
 
     async fn failed(&self) -> String {
         self.backing_store().failed().await
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.backing_store().read_retained(keys).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.backing_store().read_retained_range(scan).await
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        self.backing_store().skipped_time()
+    }
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        self.backing_store().change_feed()
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        self.backing_store().shards()
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        self.backing_store().cluster()
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        self.backing_store().maintenance()
     }
 }
 

@@ -216,7 +216,7 @@ impl<'a> Executor<'a> {
         }
 
         let service = &self.context.node.service;
-        if operations.len() > 1 && service.has_shards() {
+        if operations.len() > 1 {
             let count = count_sharing_commit(&operations, self.client.database, service);
             if count < operations.len() {
                 self.schedule_ranges(&operations, [0..count, count..operations.len()]);

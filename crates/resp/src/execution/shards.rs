@@ -4,7 +4,7 @@
 //! commit only if they need the same shard, or if they all name one key, as the pushes to a paged list
 //! do. The parts of a pipeline run one after another, so its writes keep their order.
 
-use kvstore_service::{Destination, Service};
+use kvstore_service::Service;
 use kvstore_types::Key;
 
 use super::operation::Operation;
@@ -16,12 +16,10 @@ pub(super) fn count_sharing_commit(
     database: DatabaseNumber,
     service: &Service,
 ) -> usize {
-    let mut destination = Destination::Any;
-    let in_one_shard = keys_of_each(operations, database).take_while(|keys| {
-        destination = destination.with(service.destination_of(keys));
-        destination != Destination::SeveralShards
-    });
-    in_one_shard.count().max(count_related(operations, database)).max(1)
+    match service.first_to_span_shards(keys_of_each(operations, database)) {
+        Some(index) => index.max(count_related(operations, database)).max(1),
+        None => operations.len(),
+    }
 }
 
 /// Returns how many of the first operations have a key in common, or use no keys at all.

@@ -32,7 +32,7 @@ impl Service {
             // If the linearizable read has failed, fall back to this node's local data. It may be
             // newer than the cached tokens, because a cluster node may have applied more of its log
             // since it started or was partitioned.
-            let has_local_data = self.store.capabilities().store_wide_order;
+            let has_local_data = self.store.capabilities().local_data;
             if has_local_data && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }

@@ -52,10 +52,7 @@ impl Session<'_> {
                 entries.push(entry);
             }
 
-            // The first chunk has brought any local data up to date.
-            if self.store.capabilities().store_wide_order {
-                chunk_consistency = Consistency::Stale;
-            }
+            chunk_consistency = self.store.consistency_after(consistency);
         }
 
         let ReservedRead { value: entries, reservation } = memory.attach(entries);

@@ -50,7 +50,7 @@ impl Session<'_> {
     pub async fn start_flush(&self) -> Result<FlushStart, ServiceError> {
         self.store.pass_read_barrier().await?;
         let revision = self.store.latest_revision().await?;
-        let revision = (!self.store.has_shards()).then_some(revision);
+        let revision = self.store.capabilities().revision_boundary.then_some(revision);
         Ok(FlushStart { revision, time: self.store_clock() })
     }
 

@@ -166,8 +166,8 @@ impl TransactionManager {
         tokio::task::yield_now().await;
 
         let transactions = self.service.transactions.arrivals.take();
-        combine_arrivals(transactions, &*self.service.store, |kind, transactions| {
-            TransactionGroup::new(&self.service, transactions, kind).spawn();
+        combine_arrivals(transactions, &*self.service.store, |transactions| {
+            TransactionGroup::new(&self.service, transactions, GroupKind::Combined).spawn();
         });
     }
 }

@@ -7,12 +7,14 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    ClusterNode, ForwardTopic, ForwardedMerge, ForwardedRequest, MembershipChange, ReservedRead,
-    Store, StoreCapabilities, StoreError, StoreStatus, SystemClock, WriteGate,
+    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, ForwardTopic, ForwardedMerge,
+    ForwardedRequest, KeyTurn, LastWrites, Maintenance, MembershipChange, NO_LAST_WRITES,
+    ReservedRead, Shards, SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError,
+    StoreSnapshot, StoreStatus, SystemClock, WriteGate,
 };
 use kvstore_types::{
     CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
-    RestoreOutcome, Revision, WriteBatch,
+    RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -63,9 +65,10 @@ impl Store for SteppedStore {
         self.inner.read(key, projection, consistency).await
     }
 
-    async fn read_many(
+    async fn read_values_and_headers(
         &self,
         keys: &[Key],
+        _: usize,
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.reads.lock().unwrap().extend(keys.iter().map(|key| (key.clone(), consistency)));
@@ -80,7 +83,7 @@ impl Store for SteppedStore {
         self.inner.read_range(scan, consistency).await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         let (outcome, decided) = oneshot::channel();
         let had_hold = batch.take_hold().is_some();
         batch.set_hold(&CommitHold::new(()));
@@ -97,9 +100,11 @@ impl Store for SteppedStore {
     }
 
     fn capabilities(&self) -> StoreCapabilities {
+        let is_local = self.kind != StoreKind::Remote;
         StoreCapabilities {
-            store_wide_order: self.kind != StoreKind::Remote,
-            common_snapshot: true,
+            local_data: is_local,
+            store_wide_order: is_local,
+            ..StoreCapabilities::ALL
         }
     }
 
@@ -121,6 +126,62 @@ impl Store for SteppedStore {
 
     async fn failed(&self) -> String {
         self.inner.failed().await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        Ok(None)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    async fn reject_waiting_writes(&self) {}
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        None
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        None
     }
 }
 

@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use kvstore_types::Revision;
 
+use crate::StoreError;
+
+/// The error of a store that cannot report [`LastWrites`].
+pub const NO_LAST_WRITES: StoreError =
+    StoreError::NotSupported("this store keeps no trace of deleted keys");
+
 /// The result of [`Store::read_last_writes`](crate::Store::read_last_writes).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastWrites {

@@ -2,20 +2,19 @@
 //! implements.
 //!
 //! The submodules define what a store reports about itself, and the interfaces that only some stores
-//! have: `maintenance.rs` and `archive.rs` for a store with its own files, `cluster/` for a cluster
-//! node, `client_presence.rs` for a shared database, and `backing_store.rs` for a store behind a
-//! cache.
+//! have, such as a change feed, shards or the operations of a cluster node.
 
 pub(crate) mod archive;
 pub(crate) mod backing_store;
+pub(crate) mod change_feed;
 pub(crate) mod client_presence;
 pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
-pub(crate) mod destination;
-pub(crate) mod key_lock;
+pub(crate) mod key_turn;
 pub(crate) mod last_writes;
 pub(crate) mod maintenance;
+pub(crate) mod shards;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 
@@ -24,18 +23,15 @@ use std::{future::Ready, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, Either};
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
-    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, ValueParts, WriteBatch,
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, Timestamp, ValueParts, WriteBatch,
 };
 
 use crate::{
-    ClientPresence, ClusterNode, Destination, LastWrites, Maintenance, SkippedTime, SpaceClass,
-    StoreCapabilities, StoreKeyLock, StoreSnapshot, StoreStatus, error::StoreError,
+    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance, Shards,
+    SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus, error::StoreError,
     memory::budget::ReservedRead,
 };
-
-/// The error for change feed requests to a store that keeps no log.
-pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported("this store has no change feed");
 
 /// A callback that receives the value of a key, or `None` if the key is missing, and returns
 /// whether to continue with the next key.
@@ -49,6 +45,9 @@ type ReadResult = Result<Option<Entry>, StoreError>;
 ///
 /// Data returned by a read counts against the memory budget from before it is read until the last
 /// reference to it is dropped.
+///
+/// A method has a default only if it is built from required methods and is correct for every store.
+/// A wrapper that forgets a method therefore does not compile, or is only slower.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Reads one key. A value larger than 4 KiB carries its own memory reservation, unless it is
@@ -71,22 +70,23 @@ pub trait Store: Send + Sync + 'static {
         Either::Right(self.read(key, projection, consistency))
     }
 
-    /// Reads several keys from one snapshot and returns the results in the order of `keys`.
-    async fn read_many(
-        &self,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
-
-    /// Like [`Store::read_many`], but only the first `value_count` keys need their values. For the
-    /// other keys, a store may omit a value that is larger than 4 KiB (contract clause C37).
+    /// Reads several keys from one snapshot and returns the results in the order of `keys`. Only the
+    /// first `value_count` keys need their values. For the other keys, a store may omit a value that
+    /// is larger than 4 KiB (contract clause C37).
     async fn read_values_and_headers(
         &self,
         keys: &[Key],
-        _value_count: usize,
+        value_count: usize,
         consistency: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.read_many(keys, consistency).await
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
+
+    /// Like [`Store::read_values_and_headers`], with the values of all keys.
+    fn read_many<'a>(
+        &'a self,
+        keys: &'a [Key],
+        consistency: Consistency,
+    ) -> BoxFuture<'a, Result<ReservedRead<Vec<Option<Entry>>>, StoreError>> {
+        self.read_values_and_headers(keys, keys.len(), consistency)
     }
 
     /// Reads keys in order and passes each value to `visit` until it returns `false`. Each read
@@ -126,9 +126,7 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the store clock, which determines expiry, or an estimate if another machine
     /// maintains it. Returns `None` if the clock has not been read yet. This time may be wrong, so
     /// only a [`ConfirmedTime`](crate::ConfirmedTime) decides what is deleted.
-    fn time(&self) -> Option<Timestamp> {
-        None
-    }
+    fn time(&self) -> Option<Timestamp>;
 
     /// Reads one page of a range.
     async fn read_range(
@@ -139,72 +137,35 @@ pub trait Store: Send + Sync + 'static {
 
     /// Takes a snapshot that is at least as recent as every read that has finished on this node.
     /// Returns `None` if the store cannot provide one.
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        Ok(None)
-    }
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError>;
 
     /// Applies a batch and returns once its outcome is durable. Dropping the future withdraws the
-    /// batch if it is still queued, but does not cancel a commit that has started.
+    /// batch if it is still queued, but does not cancel a commit that has started. The batch may use
+    /// the disk space that `class` allows, which a store without a local disk ignores.
     ///
     /// # Errors
     /// [`StoreError::is_not_applied`] reports whether the batch certainly had no effect.
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError>;
-
-    /// Like [`Store::write`], but the batch may use the disk space that `class` allows. A store
-    /// without a local disk ignores the class.
-    ///
-    /// # Errors
-    /// See [`Store::write`].
     async fn write_as(
         &self,
         batch: Arc<WriteBatch>,
-        _class: SpaceClass,
-    ) -> Result<Outcome, StoreError> {
-        self.write(batch).await
+        class: SpaceClass,
+    ) -> Result<Outcome, StoreError>;
+
+    /// Like [`Store::write_as`], with the class that follows from the batch's items.
+    fn write(&self, batch: Arc<WriteBatch>) -> BoxFuture<'_, Result<Outcome, StoreError>> {
+        let class = SpaceClass::of(&batch);
+        self.write_as(batch, class)
     }
 
-    /// Waits for this node's turn to write keys that other nodes keep changing. It locks at most the
-    /// first `STORE_LOCK_KEYS_MAX` keys. Returns `None` if the store has no such locks, or cannot get
-    /// one in time.
-    async fn lock_keys(&self, _keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
-        None
-    }
+    /// Waits for this node's turn on keys that other nodes keep changing. Returns `None` if this node
+    /// needs no turn or cannot get one in time. The caller then continues without it.
+    async fn take_turn(&self, keys: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>>;
 
     /// Restores entries with all their metadata and returns once they are durable.
     ///
     /// # Errors
     /// See [`Store::write`].
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError>;
-
-    /// Checks that the change feed is available. This is cheap and never waits.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotSupported`] with the cause if the store has no change feed.
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        Err(NO_CHANGE_FEED)
-    }
-
-    /// Returns the change feed cursor that follows all changes currently visible to reads.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotSupported`] if the store has no change feed.
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        Err(NO_CHANGE_FEED)
-    }
-
-    /// Reads the changes after a cursor in commit order (contract clause C30). If there are none
-    /// yet, waits for up to the given duration.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::Purged`] if the changes are no longer retained or the cursor belongs
-    /// to a different store. Returns [`StoreError::NotSupported`] if the store has no change feed.
-    async fn read_changes(
-        &self,
-        _query: FeedQuery,
-        _wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        Err(NO_CHANGE_FEED)
-    }
 
     /// Reads keys for a job that visits many of them once. This is like a linearizable
     /// [`Store::read_values_and_headers`] that needs no values, with two differences. It bypasses
@@ -213,54 +174,32 @@ pub trait Store: Send + Sync + 'static {
     async fn read_retained(
         &self,
         keys: &[Key],
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
-    }
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
 
     /// Like a linearizable [`Store::read_range`], but also returns the expired entries that could
     /// become visible again because the clock may be wrong.
     async fn read_retained_range(
         &self,
         scan: &RangeQuery,
-    ) -> Result<ReservedRead<Page>, StoreError> {
-        self.read_range(scan, Consistency::Linearizable).await
-    }
+    ) -> Result<ReservedRead<Page>, StoreError>;
 
     /// Returns when keys were last written, even if they are missing now (contract clause C39).
     ///
     /// # Errors
-    /// Returns [`StoreError::NotSupported`] if the store keeps no trace of deleted keys.
-    async fn read_last_writes(&self, _keys: &[Key]) -> Result<LastWrites, StoreError> {
-        Err(StoreError::NotSupported("this store keeps no trace of deleted keys"))
-    }
+    /// Returns [`NO_LAST_WRITES`](crate::NO_LAST_WRITES) if the store keeps no trace of deleted keys.
+    async fn read_last_writes(&self, keys: &[Key]) -> Result<LastWrites, StoreError>;
 
     /// Returns the time that the store clock has jumped over, for as long as the clock could still
     /// move back and make expired entries visible again. A store reports this before its clock
     /// jumps, and until after it has moved back. This is cheap.
-    fn skipped_time(&self) -> Option<SkippedTime> {
-        None
-    }
+    fn skipped_time(&self) -> Option<SkippedTime>;
 
     /// Returns the revision up to which a stale read on this node reflects all changes.
     fn applied_revision(&self) -> Revision;
 
     /// Returns a revision that is at least that of every write that this node could already read.
     /// Writes that begin after this call has returned get higher revisions (contract clause C36).
-    async fn latest_revision(&self) -> Result<Revision, StoreError> {
-        Ok(self.applied_revision())
-    }
-
-    /// Returns whether the store sends requests to the *shards* that hold their keys. A batch that
-    /// spans shards is then much slower, and fails if any of them does, so unrelated requests must not
-    /// form one. This is cheap.
-    fn has_shards(&self) -> bool {
-        false
-    }
-
-    /// Returns a number that identifies the shard of a key, if the store [has shards](Self::has_shards).
-    fn shard_of(&self, _key: &Key) -> u64 {
-        0
-    }
+    async fn latest_revision(&self) -> Result<Revision, StoreError>;
 
     /// Returns the optional guarantees that this store provides. A store that wraps another must
     /// take the inner store's capabilities into account.
@@ -274,7 +213,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Rejects new writes, and those whose commit has not started. A server calls this shortly before
     /// it closes its connections, so that their clients learn that nothing was applied.
-    async fn reject_waiting_writes(&self) {}
+    async fn reject_waiting_writes(&self);
 
     /// Rejects new writes, finishes the accepted ones, and closes the store. It is safe to call
     /// this more than once.
@@ -288,21 +227,21 @@ pub trait Store: Send + Sync + 'static {
     /// The process must then exit, because the state left by the failed write is unknown.
     async fn failed(&self) -> String;
 
+    /// Returns the change feed, if the store has one or may get one later. This is cheap.
+    fn change_feed(&self) -> Option<&dyn ChangeFeed>;
+
+    /// Returns the shards, if the store sends each request to those that hold its keys. This is cheap.
+    fn shards(&self) -> Option<&dyn Shards>;
+
     /// Returns the cluster operations, if this node is part of a cluster. This is cheap.
-    fn cluster(&self) -> Option<&dyn ClusterNode> {
-        None
-    }
+    fn cluster(&self) -> Option<&dyn ClusterNode>;
 
     /// Returns the record of the nodes that have Redis clients, if nodes that cannot reach each
     /// other may share this store. This is cheap.
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
-        None
-    }
+    fn client_presence(&self) -> Option<&dyn ClientPresence>;
 
     /// Returns the operations on the store's files, unless an external database keeps the data.
-    fn maintenance(&self) -> Option<&dyn Maintenance> {
-        None
-    }
+    fn maintenance(&self) -> Option<&dyn Maintenance>;
 }
 
 /// Passes each value to `visit` until it returns `false`. The memory stays reserved meanwhile.
@@ -334,18 +273,10 @@ impl dyn Store {
         Ok(())
     }
 
-    /// Returns where a request for these keys goes.
-    pub fn destination_of<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Destination {
-        if !self.has_shards() {
-            return Destination::Any;
-        }
-        let shards = keys.into_iter().map(|key| Destination::Shard(self.shard_of(key)));
-        shards.fold(Destination::Any, Destination::with)
-    }
-
-    pub fn spans_shards(&self, batch: &WriteBatch) -> bool {
-        self.destination_of(batch.items().iter().map(|item| &item.key))
-            == Destination::SeveralShards
+    /// Returns the cheapest consistency with which a read is as recent as an earlier read on this node
+    /// that had `consistency`. The earlier read has brought any local data up to date.
+    pub fn consistency_after(&self, consistency: Consistency) -> Consistency {
+        if self.capabilities().local_data { Consistency::Stale } else { consistency }
     }
 
     pub fn may_collect_garbage(&self) -> bool {

@@ -108,6 +108,12 @@ pub struct CacheStatus {
 /// Guarantees that only some stores provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreCapabilities {
+    /// The node has its own copy of the data and the change feed. A stale read needs no network
+    /// request, and is at least as recent as every read that has finished on this node.
+    pub local_data: bool,
+    /// [`Store::latest_revision`](crate::Store::latest_revision) separates the earlier writes from the
+    /// later ones (contract clause C36).
+    pub revision_boundary: bool,
     /// Revisions and timestamps follow commit order across the whole store, not only per key. A
     /// revision then identifies everything that a reader has seen, and the timestamp of a write
     /// advances the store clock for all keys.
@@ -117,4 +123,13 @@ pub struct StoreCapabilities {
     /// a read may see part of a batch that is being committed. A write that changes nothing, such
     /// as one whose condition fails, may also be evaluated against such a partial state.
     pub common_snapshot: bool,
+}
+
+impl StoreCapabilities {
+    pub const ALL: Self = Self {
+        local_data: true,
+        revision_boundary: true,
+        store_wide_order: true,
+        common_snapshot: true,
+    };
 }

@@ -63,10 +63,8 @@ fn needs_too_much_memory(error: &StoreError) -> bool {
 
 /// Returns the size of each key's name record, or 0 if it has none, without reading the names.
 pub async fn record_sizes(store: &dyn Store, entries: &[Entry]) -> Result<Vec<u64>, StoreError> {
-    // In a store with one order for all writes, a node that has returned a key has also applied the
-    // key's name record. The caller has read the keys from this node, so a stale read is enough.
-    let is_local = store.capabilities().store_wide_order;
-    let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+    // The caller has read the keys from this node, and each name record was written with its key.
+    let consistency = store.consistency_after(Consistency::Linearizable);
 
     let mut sizes = Vec::with_capacity(entries.len());
     for entries in entries.chunks(NAMES_PER_READ_MAX) {

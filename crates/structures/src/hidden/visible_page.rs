@@ -34,8 +34,8 @@ impl PageSource<'_> {
     /// The first read brings any local data as far up to date as its consistency requires.
     fn after_first_read(self) -> Self {
         match self {
-            Self::Store(store, _) if store.capabilities().store_wide_order => {
-                Self::Store(store, Consistency::Stale)
+            Self::Store(store, consistency) => {
+                Self::Store(store, store.consistency_after(consistency))
             }
             source => source,
         }

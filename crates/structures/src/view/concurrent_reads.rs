@@ -18,7 +18,7 @@ pub async fn read_concurrently(
 ) -> Result<(), StoreError> {
     // An embedded store or a cluster node has its data locally. The first read brings that data as
     // far up to date as `consistency` requires, so the other reads can use it without waiting.
-    let has_local_data = store.capabilities().store_wide_order;
+    let has_local_data = store.capabilities().local_data;
     if has_local_data && let Some((key, projection)) = keys.split_off_first() {
         let entry = store.start_read(key, *projection, consistency).await?;
         on_entry(key, entry);

@@ -407,7 +407,7 @@ impl TransactionView {
     #[must_use]
     pub fn spans_shards(&self) -> bool {
         let store = self.reader.store();
-        if !store.has_shards() {
+        if store.shards().is_none() {
             return false;
         }
 

@@ -112,7 +112,7 @@ impl StoreReader {
     /// Prepares for reads of undeclared keys. After one linearizable read, the data of an embedded
     /// store or a cluster node is recent enough, so later reads use it without waiting.
     pub(super) fn allow_undeclared_reads(&mut self, barrier: ReadBarrier) {
-        self.reads_locally = self.store.capabilities().store_wide_order;
+        self.reads_locally = self.store.capabilities().local_data;
         if self.reads_locally && barrier == ReadBarrier::Passed {
             self.consistency = Consistency::Stale;
         }

@@ -9,8 +9,9 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
-    ClusterNode, Maintenance, RejectionReason, ReservedRead, SpaceClass, StartedRead, Store,
-    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
+    NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
+    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -102,15 +103,6 @@ impl<E: Replica> Store for ClusterStore<E> {
         }
     }
 
-    async fn read_many(
-        &self,
-        keys: &[Key],
-        consistency: Consistency,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        let now = self.prepare_read(consistency).await?;
-        self.member.reads.read_many(keys, keys.len(), now).await
-    }
-
     async fn read_values_and_headers(
         &self,
         keys: &[Key],
@@ -161,11 +153,6 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.reads.snapshot(now).await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let class = SpaceClass::of(&batch);
-        self.member.writes.submitter.write(batch, class).await
-    }
-
     async fn write_as(
         &self,
         batch: Arc<WriteBatch>,
@@ -178,48 +165,12 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.writes.submitter.restore(batch).await
     }
 
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        let end = self.member.resources.log.feed.end();
-        if let Some(reason) = self.member.lifecycle.exclusion().rejection_reason() {
-            return Err(reason.into());
-        }
-
-        // `end.store` identifies the cluster's history, and is 0 until the cluster is bootstrapped.
-        // Before then, there is no history that a cursor could refer to.
-        let has_joined_cluster = end.store != 0;
-        if !has_joined_cluster {
-            return Err(RejectionReason::NoLeader.into());
-        }
-        Ok(())
-    }
-
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        self.check_change_feed().map(|()| self.member.resources.log.feed.end())
-    }
-
-    async fn read_changes(
-        &self,
-        query: FeedQuery,
-        wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        // The cursor may come from a node that is ahead of this one.
-        if query.after.record > self.member.resources.log.feed.end().record {
-            self.member.read_barrier.wait().await?;
-        }
-
-        tokio::select! {
-            biased;
-            reason = self.member.lifecycle.exclusion().wait_for_rejection() => Err(reason.into()),
-            page = self.member.reads.changes(query, wait) => page,
-        }
-    }
-
     fn applied_revision(&self) -> Revision {
         self.member.resources.engine.position().revision
     }
 
     fn capabilities(&self) -> StoreCapabilities {
-        StoreCapabilities { store_wide_order: true, common_snapshot: true }
+        StoreCapabilities::ALL
     }
 
     fn status(&self) -> StoreStatus {
@@ -267,5 +218,80 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         Some(self)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        // The cluster clock never runs backwards.
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        Some(self)
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
+    }
+}
+
+#[async_trait]
+impl<E: Replica> ChangeFeed for ClusterStore<E> {
+    fn check(&self) -> Result<(), StoreError> {
+        let end = self.member.resources.log.feed.end();
+        if let Some(reason) = self.member.lifecycle.exclusion().rejection_reason() {
+            return Err(reason.into());
+        }
+
+        // `end.store` identifies the cluster's history, and is 0 until the cluster is bootstrapped.
+        // Before then, there is no history that a cursor could refer to.
+        let has_joined_cluster = end.store != 0;
+        if !has_joined_cluster {
+            return Err(RejectionReason::NoLeader.into());
+        }
+        Ok(())
+    }
+
+    async fn end(&self) -> Result<FeedCursor, StoreError> {
+        self.check().map(|()| self.member.resources.log.feed.end())
+    }
+
+    async fn changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        // The cursor may come from a node that is ahead of this one.
+        if query.after.record > self.member.resources.log.feed.end().record {
+            self.member.read_barrier.wait().await?;
+        }
+
+        tokio::select! {
+            biased;
+            reason = self.member.lifecycle.exclusion().wait_for_rejection() => Err(reason.into()),
+            page = self.member.reads.changes(query, wait) => page,
+        }
     }
 }

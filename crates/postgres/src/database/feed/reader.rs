@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use kvstore_storage::{Budget, ReservedRead, StoreError};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use tokio::{
@@ -48,35 +49,20 @@ enum SearchResult {
     EndOfLog(ReservedRead<FeedPage>),
 }
 
-impl ChangeFeed {
-    pub(in crate::database) fn start(pool: &Arc<ConnectionPool>, budget: &Budget) -> Self {
-        let tail = Arc::new(LogTail::new());
-        let task = BackgroundTask::spawn({
-            let tail = Arc::clone(&tail);
-            let pool = Arc::clone(pool);
-            async move { tail.run(&pool).await }
-        });
-
-        Self { pool: Arc::clone(pool), tail, task, pages: PageReader::new(pool, budget) }
-    }
-
-    pub(in crate::database) fn stop(&self) {
-        self.task.stop();
-        self.tail.stop();
-    }
-
-    pub(in crate::database) fn check(&self) -> Result<(), StoreError> {
+#[async_trait]
+impl kvstore_storage::ChangeFeed for ChangeFeed {
+    fn check(&self) -> Result<(), StoreError> {
         check_feed(&self.pool)
     }
 
-    pub(in crate::database) async fn end(&self) -> Result<FeedCursor, StoreError> {
+    async fn end(&self) -> Result<FeedCursor, StoreError> {
         let log_end = self.tail.end().await?;
         Ok(log_end.id.cursor_after())
     }
 
     /// Reads the changes after a cursor. A read that does not wait sees every write that was
     /// acknowledged before it began. A read that waits returns as soon as it has any change.
-    pub(in crate::database) async fn read(
+    async fn changes(
         &self,
         query: FeedQuery,
         wait: Duration,
@@ -102,6 +88,24 @@ impl ChangeFeed {
             SearchResult::Finished(page) => Ok(page),
             SearchResult::EndOfLog(empty_page) => numbering.map(|()| empty_page),
         }
+    }
+}
+
+impl ChangeFeed {
+    pub(in crate::database) fn start(pool: &Arc<ConnectionPool>, budget: &Budget) -> Self {
+        let tail = Arc::new(LogTail::new());
+        let task = BackgroundTask::spawn({
+            let tail = Arc::clone(&tail);
+            let pool = Arc::clone(pool);
+            async move { tail.run(&pool).await }
+        });
+
+        Self { pool: Arc::clone(pool), tail, task, pages: PageReader::new(pool, budget) }
+    }
+
+    pub(in crate::database) fn stop(&self) {
+        self.task.stop();
+        self.tail.stop();
     }
 
     /// Searches again whenever the tail finds commits. Returns `None` once `wait` is over.

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use kvstore_storage::{
-    EngineError, OpenError, RejectionReason, ReservedRead, ResponseReservation, StoreError,
-    StoreKeyLock, limits::STORE_LOCK_KEYS_MAX,
+    EngineError, KeyTurn, OpenError, RejectionReason, ReservedRead, ResponseReservation, Shards,
+    StoreError, limits::STORE_LOCK_KEYS_MAX,
 };
 use kvstore_types::{Entry, Key, Outcome, Projection, WriteBatch};
 use tokio::{sync::watch, time::sleep};
@@ -102,7 +102,7 @@ impl Router {
 
     /// Locks the keys on the coordinator and then on their shards, because other nodes may write them
     /// in either way.
-    pub(crate) async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn StoreKeyLock>> {
+    pub(crate) async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn KeyTurn>> {
         let keys = keys.get(..STORE_LOCK_KEYS_MAX).unwrap_or(keys);
         let parts = self.split_by_shard(keys).ok()?;
 
@@ -112,11 +112,6 @@ impl Router {
             locks.extend(shard.table.key_locks.acquire(&Vec::from_iter(own_keys)).await);
         }
         Some(Box::new(KeyLockSet(locks)))
-    }
-
-    /// Without a map, all keys count as one shard.
-    pub(crate) fn shard_of(&self, key: &Key) -> u64 {
-        self.routes.shards.load().find(key).map_or(0, |shard| shard.id())
     }
 
     async fn read_from<'a, T, Read: Future<Output = Result<T, StoreError>>>(
@@ -258,9 +253,16 @@ fn as_partial(mut error: StoreError) -> StoreError {
     error
 }
 
-struct KeyLockSet(Vec<Box<dyn StoreKeyLock>>);
+impl Shards for Router {
+    /// Without a map, all keys count as one shard.
+    fn shard_of(&self, key: &Key) -> u64 {
+        self.routes.shards.load().find(key).map_or(0, |shard| shard.id())
+    }
+}
 
-impl StoreKeyLock for KeyLockSet {
+struct KeyLockSet(Vec<Box<dyn KeyTurn>>);
+
+impl KeyTurn for KeyLockSet {
     fn covers(&self, key: &Key) -> bool {
         self.0.iter().any(|lock| lock.covers(key))
     }

@@ -14,13 +14,14 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Clock, FIRST_EPOCH, Fence, FenceAgreement, FenceNode,
-    FenceOperation, ManualClock, NodeId, ReservedRead, Store, StoreCapabilities, StoreError,
-    StoreStatus,
+    BackingStore, BusyKeys, CacheWriteGuard, ChangeFeed, ClientPresence, Clock, ClusterNode,
+    FIRST_EPOCH, Fence, FenceAgreement, FenceNode, FenceOperation, KeyTurn, LastWrites,
+    Maintenance, ManualClock, NO_LAST_WRITES, NodeId, ReservedRead, Shards, SkippedTime,
+    SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, WriteBatch,
+    Revision, Timestamp, WriteBatch,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -198,9 +199,10 @@ impl Store for MemoryBackingStore {
         result
     }
 
-    async fn read_many(
+    async fn read_values_and_headers(
         &self,
         keys: &[Key],
+        _: usize,
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.store.read_many(keys, consistency).await
@@ -214,7 +216,7 @@ impl Store for MemoryBackingStore {
         self.store.read_range(scan, consistency).await
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         wait_for_gate(&self.block_writes).await;
         self.store.write(batch).await
     }
@@ -245,5 +247,65 @@ impl Store for MemoryBackingStore {
 
     async fn failed(&self) -> String {
         self.store.failed().await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        Ok(None)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    async fn reject_waiting_writes(&self) {}
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        None
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        None
     }
 }

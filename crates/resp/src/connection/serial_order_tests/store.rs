@@ -9,8 +9,9 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::Either;
 use kvstore_storage::{
-    Budget, ReservedRead, StartedRead, Store, StoreCapabilities, StoreError, StoreSnapshot,
-    StoreStatus,
+    Budget, BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
+    NO_LAST_WRITES, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead, Store,
+    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     ChangeEvent, Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page,
@@ -191,9 +192,10 @@ impl Store for PausedStore {
         Either::Left(std::future::ready(Ok(self.get(key, projection))))
     }
 
-    async fn read_many(
+    async fn read_values_and_headers(
         &self,
         keys: &[Key],
+        _: usize,
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.pauses.before_read().await;
@@ -215,27 +217,9 @@ impl Store for PausedStore {
         Ok(Some(Arc::new(PausedSnapshot { data, pauses: Arc::clone(&self.pauses) })))
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         self.pauses.before_write().await;
         Ok(self.data.lock().apply(&batch))
-    }
-
-    fn check_change_feed(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
-        Ok(self.data.lock().feed_end())
-    }
-
-    async fn read_changes(
-        &self,
-        query: FeedQuery,
-        _: Duration,
-    ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        let data = self.data.lock();
-        let events = data.changes.iter().skip(query.after.record as usize).cloned().collect();
-        Ok(unreserved(FeedPage { events, next: data.feed_end() }))
     }
 
     fn time(&self) -> Option<Timestamp> {
@@ -247,8 +231,12 @@ impl Store for PausedStore {
     }
 
     fn capabilities(&self) -> StoreCapabilities {
-        let store_wide_order = self.distance == Distance::Local;
-        StoreCapabilities { store_wide_order, common_snapshot: true }
+        let is_local = self.distance == Distance::Local;
+        StoreCapabilities {
+            local_data: is_local,
+            store_wide_order: is_local,
+            ..StoreCapabilities::ALL
+        }
     }
 
     async fn restore(&self, _: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
@@ -269,6 +257,79 @@ impl Store for PausedStore {
 
     async fn failed(&self) -> String {
         std::future::pending().await
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    async fn reject_waiting_writes(&self) {}
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        Some(self)
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        None
+    }
+}
+
+#[async_trait]
+impl ChangeFeed for PausedStore {
+    fn check(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn end(&self) -> Result<FeedCursor, StoreError> {
+        Ok(self.data.lock().feed_end())
+    }
+
+    async fn changes(
+        &self,
+        query: FeedQuery,
+        _: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        let data = self.data.lock();
+        let events = data.changes.iter().skip(query.after.record as usize).cloned().collect();
+        Ok(unreserved(FeedPage { events, next: data.feed_end() }))
     }
 }
 

@@ -125,7 +125,7 @@ impl Service {
     /// Returns whether this node reads its data and its change feed without a network request.
     #[must_use]
     pub fn has_local_data(&self) -> bool {
-        self.store.capabilities().store_wide_order
+        self.store.capabilities().local_data
     }
 
     /// See [`crate::Store::latest_revision`].

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::SpaceClass;
+use kvstore_storage::{BusyKeys, SpaceClass};
 use kvstore_structures::ServiceError;
 use kvstore_types::{
     Consistency, FailedPatch, Item, Key, MediaType, Mutation, PatchError, Projection, WriteBatch,
@@ -77,7 +77,9 @@ impl Service {
             if self.is_follower() {
                 _leader_locks = Some(LeaderLocks::acquire(&self.store, keys.collect()).await);
             } else {
-                _store_lock = self.store.lock_keys(&Vec::from_iter(keys)).await;
+                let keys = Vec::from_iter(keys);
+                _store_lock =
+                    self.store.take_turn(BusyKeys { changed: &keys, of_write: &keys }).await;
             }
         }
 

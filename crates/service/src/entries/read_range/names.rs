@@ -49,10 +49,8 @@ impl Service {
     /// # Errors
     /// Fails if the memory budget is exhausted or the store fails.
     pub async fn original_names(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ServiceError> {
-        // In a store with one order for all writes, a node that has returned a key has also applied
-        // the key's name record. The caller has read the keys here, so a stale read is sufficient.
-        let is_local = self.store.capabilities().store_wide_order;
-        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+        // The caller has read the keys from this node, and each name record was written with its key.
+        let consistency = self.store.consistency_after(Consistency::Linearizable);
         Ok(read_names(&*self.store, keys, consistency).await?)
     }
 }

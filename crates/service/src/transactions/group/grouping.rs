@@ -10,6 +10,7 @@ use foldhash::{HashMap, HashMapExt};
 use kvstore_storage::{Destination, Store, WriteSize};
 use kvstore_types::WriteBatch;
 
+use super::handover::Handover;
 use crate::{
     limits::COMBINED_STEPS_MAX,
     transactions::{
@@ -18,18 +19,12 @@ use crate::{
     },
 };
 
-/// Whether transactions that share no keys may form one group.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Combining {
-    Allowed,
-    Forbidden,
-}
-
 /// Forms the groups of transactions that have left the lock queue together. Only transactions that
 /// are expected to be short share a group with transactions for other keys.
 pub(super) fn group_released(
     transactions: Vec<BoxedTransaction>,
-    combining: Combining,
+    store: &dyn Store,
+    handover: &Handover,
 ) -> Vec<(GroupKind, Vec<BoxedTransaction>)> {
     let mut groups = Vec::new();
     let mut short_groups = ShortGroups::default();
@@ -38,7 +33,11 @@ pub(super) fn group_released(
         let steps: usize = connected.iter().map(steps_of).sum();
         let needs_thread = connected.iter().any(|transaction| transaction.mode().needs_thread());
         let is_short = !needs_thread && steps <= COMBINED_STEPS_MAX;
-        if is_short && combining == Combining::Allowed {
+
+        // Only a remote store hands over pages. They are read on a blocking thread, which a combined
+        // group cannot use. The queue of a shard combines its commits anyway.
+        let destination = store.destination_of(connected.iter().flat_map(LockRequest::keys));
+        if is_short && !handover.has_pages() && destination == Destination::Any {
             short_groups.add(connected, steps);
         } else {
             groups.push((GroupKind::Queued, connected));
@@ -72,31 +71,16 @@ impl ShortGroups {
 
 /// Passes `start` each group of transactions that have arrived together and share no keys.
 pub(in crate::transactions) fn combine_arrivals(
-    mut transactions: Vec<BoxedTransaction>,
+    transactions: Vec<BoxedTransaction>,
     store: &dyn Store,
-    mut start: impl FnMut(GroupKind, Vec<BoxedTransaction>),
+    mut start: impl FnMut(Vec<BoxedTransaction>),
 ) {
-    if !store.has_shards() {
+    let destination_of = |transaction: &BoxedTransaction| store.destination_of(transaction.keys());
+    store.partition(transactions, destination_of, |mut transactions| {
         while !transactions.is_empty() {
-            start(GroupKind::Combined, take_combined(&mut transactions));
+            start(take_combined(&mut transactions));
         }
-        return;
-    }
-
-    let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-    for transaction in transactions {
-        match store.destination_of(transaction.keys()) {
-            Destination::Shard(shard) => by_shard.entry(shard).or_default().push(transaction),
-            _ => start(GroupKind::Single, vec![transaction]),
-        }
-    }
-    for mut transactions in by_shard.into_values() {
-        while !transactions.is_empty() {
-            // Unlike a combined group, a single transaction may turn out to need several shards.
-            let group = take_combined(&mut transactions);
-            start(if group.len() > 1 { GroupKind::Combined } else { GroupKind::Single }, group);
-        }
-    }
+    });
 }
 
 /// Removes the transactions for one combined group from the end of `transactions`.

@@ -7,11 +7,7 @@ use std::{
 
 use kvstore_storage::RejectionReason;
 
-use super::{
-    TransactionGroup,
-    grouping::{Combining, group_released},
-    handover::Handover,
-};
+use super::{TransactionGroup, grouping::group_released, handover::Handover};
 use crate::{
     Service,
     limits::OVERDUE_CHECK_MS,
@@ -34,14 +30,9 @@ pub(super) fn start_released(
     ready: ReadyLists<BoxedTransaction>,
     handover: &Handover,
 ) {
-    // Only a remote store hands over pages. Its pages are read on a blocking thread, which a
-    // group that combines unrelated transactions cannot use. The queues of shards combine their
-    // commits anyway.
-    let must_stay_apart = handover.has_pages() || service.store.has_shards();
-    let combining = if must_stay_apart { Combining::Forbidden } else { Combining::Allowed };
-
-    for (kind, transactions) in
-        ready.into_iter().flat_map(|transactions| group_released(transactions, combining))
+    for (kind, transactions) in ready
+        .into_iter()
+        .flat_map(|transactions| group_released(transactions, &*service.store, handover))
     {
         let needs_thread = transactions.iter().any(|transaction| transaction.mode().needs_thread());
         let handover =

@@ -53,9 +53,8 @@ impl TransactionGroup {
             return Ok(None);
         }
 
-        // Local data is recent enough, because the attempt has already made a linearizable read.
-        let is_local = capabilities.store_wide_order;
-        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+        // The attempt has already made a linearizable read.
+        let consistency = self.service.store.consistency_after(Consistency::Linearizable);
         let keys: Vec<Key> = keys.into_iter().cloned().collect();
         let result = self.service.store.read_many(&keys, consistency).await;
         let read = match result.map_err(ServiceError::from) {

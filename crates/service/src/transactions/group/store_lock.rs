@@ -2,7 +2,7 @@
 //! group's own locks only exclude the transactions of this node.
 
 use foldhash::HashSet;
-use kvstore_storage::{Store, StoreKeyLock, limits::STORE_LOCK_KEYS_MAX};
+use kvstore_storage::{BusyKeys, KeyTurn, Store, limits::STORE_LOCK_KEYS_MAX};
 use kvstore_types::Key;
 
 use super::declared_keys::declared_keys;
@@ -10,7 +10,7 @@ use crate::transactions::transaction::BoxedTransaction;
 
 #[derive(Default)]
 pub(super) struct StoreLock {
-    lock: Option<Box<dyn StoreKeyLock>>,
+    lock: Option<Box<dyn KeyTurn>>,
     /// The keys of the conflicts so far, starting with the latest.
     keys: Vec<Key>,
 }
@@ -45,7 +45,7 @@ impl StoreLock {
     /// Returns whether the lock is held.
     pub(super) async fn acquire(&mut self, store: &dyn Store) -> bool {
         if self.lock.is_none() {
-            self.lock = store.lock_keys(&self.keys).await;
+            self.lock = store.take_turn(BusyKeys { changed: &self.keys, of_write: &[] }).await;
         }
         self.lock.is_some()
     }

@@ -1,6 +1,6 @@
 //! Loads the keys that a read without locks names in advance.
 
-use kvstore_storage::{Destination, StoreError};
+use kvstore_storage::StoreError;
 use kvstore_structures::{ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{Consistency, Key, Projection, limits::READ_KEYS_MAX};
 use smallvec::SmallVec;
@@ -24,14 +24,9 @@ impl Service {
         self.store.capabilities().common_snapshot
     }
 
-    /// Returns whether unrelated writes may share a commit only if they have the same destination.
-    #[must_use]
-    pub fn has_shards(&self) -> bool {
-        self.store.has_shards()
-    }
-
-    pub fn destination_of<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Destination {
-        self.store.destination_of(keys)
+    /// Returns the index of the request with which a batch of these requests begins to span shards.
+    pub fn first_to_span_shards(&self, requests: impl Iterator<Item = Vec<Key>>) -> Option<usize> {
+        self.store.first_to_span_shards(requests)
     }
 }
 

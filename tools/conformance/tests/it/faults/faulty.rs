@@ -13,11 +13,13 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Budget, Maintenance, ManualClock, RejectionReason, ReservedRead, Store, StoreError, StoreStatus,
+    Budget, BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
+    ManualClock, NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass,
+    Store, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
-    Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch,
+    Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::sync::Mutex;
 
@@ -281,9 +283,10 @@ impl Store for StoreWithFault {
         Ok(entry)
     }
 
-    async fn read_many(
+    async fn read_values_and_headers(
         &self,
         keys: &[Key],
+        _: usize,
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         if self.has(StoreFault::ReadsManyOneByOne) {
@@ -349,7 +352,7 @@ impl Store for StoreWithFault {
         })
     }
 
-    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {
         if let Some(outcome) = self.remembered(&batch).await {
             return Ok(outcome);
         }
@@ -410,5 +413,61 @@ impl Store for StoreWithFault {
 
     async fn failed(&self) -> String {
         self.inner.failed().await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        Ok(None)
+    }
+
+    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        None
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
+    }
+
+    async fn read_retained_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.read_range(scan, Consistency::Linearizable).await
+    }
+
+    async fn read_last_writes(&self, _: &[Key]) -> Result<LastWrites, StoreError> {
+        Err(NO_LAST_WRITES)
+    }
+
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
+    }
+
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
+    async fn reject_waiting_writes(&self) {}
+
+    fn change_feed(&self) -> Option<&dyn ChangeFeed> {
+        None
+    }
+
+    fn shards(&self) -> Option<&dyn Shards> {
+        None
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+        None
     }
 }
