@@ -44,8 +44,6 @@ pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
 pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 /// How long a write outside a transaction waits for key locks before it ignores them.
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
-/// How long a follower may hold the leader's key locks.
-pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
 /// The maximum number of declared keys in a transaction group. A single transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
 /// The maximum total cost of a transaction group that combines unrelated transactions. The cost of

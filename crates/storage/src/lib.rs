@@ -67,7 +67,7 @@ pub use store::{
     client_presence::ClientPresence,
     cluster::{
         ClusterNode,
-        forwarding::{ForwardTopic, ForwardedMerge, ForwardedRequest, WriteGate},
+        forwarding::{ForwardTopic, ForwardedMerge, ForwardedRequest, LockMessage, WriteGate},
         status::{ClusterStatus, MemberRole, MemberStatus, MembershipChange},
     },
     compaction::{CompactionError, CompactionProgress, CompactionReporter},

@@ -1,87 +1,19 @@
-//! Lets a follower hold the leader's locks for a write that it must compute itself, such as a script
-//! with `SCAN`. With only the follower's locks, such a write would always conflict on a key
-//! that the leader's clients keep busy.
+//! Lends the leader's locks to a follower that has asked for a [turn](kvstore_storage::KeyTurn).
 //!
-//! The follower asks after a conflict, while it holds its own locks. The leader queues the request
-//! like a transaction, and then lets only that follower's batches write the keys. The locks only
-//! provide fairness, because the batch still has its conditions. They can therefore simply time out
-//! if the follower fails.
+//! The leader queues the request like a transaction, and then lets only that follower's batches write
+//! the keys. A turn only provides fairness, so the locks can simply time out if the follower fails.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
-use kvstore_storage::{ForwardTopic, ForwardedRequest, Store};
+use kvstore_storage::{ForwardTopic, ForwardedRequest, LockMessage, limits::LENDING_TIME};
 use kvstore_types::{Key, WriteBatch};
-use serde::{Deserialize, Serialize};
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{manager::TransactionManager, transaction::LockGuard};
-use crate::{Service, limits::LENT_LOCKS_MS_MAX};
-
-/// The time after which the leader takes its locks back.
-const LENDING_TIME: Duration = Duration::from_millis(LENT_LOCKS_MS_MAX);
-
-/// A follower's request. A response of `None` declines it, and an empty response grants the locks.
-#[derive(Serialize, Deserialize)]
-enum LockMessage {
-    Lock { id: u64, keys: Vec<String> },
-    Unlock { id: u64 },
-}
-
-/// Keys that the leader has locked for this node until this value is dropped.
-pub(crate) struct LeaderLocks {
-    store: Arc<dyn Store>,
-    id: u64,
-    keys: HashSet<Key>,
-    since: Instant,
-}
-
-impl LeaderLocks {
-    /// Waits for the locks. If the leader cannot lend them, the write proceeds without them.
-    pub(crate) async fn acquire(store: &Arc<dyn Store>, keys: HashSet<Key>) -> Self {
-        // Without a random number, several requests may share the ID 0 and release each other's
-        // locks early. That only costs fairness, because each batch still has its conditions.
-        let id = getrandom::u64().unwrap_or_default();
-        let names = keys.iter().map(|key| key.as_str().to_owned()).collect();
-
-        // This value exists before the request, so that a canceled wait also sends the unlock.
-        let mut locks = Self { store: Arc::clone(store), id, keys, since: Instant::now() };
-        send(&**store, &LockMessage::Lock { id, keys: names }).await;
-        locks.since = Instant::now();
-        locks
-    }
-
-    /// Returns whether these locks still protect the keys.
-    pub(super) fn cover(&self, keys: &HashSet<Key>) -> bool {
-        self.since.elapsed() < LENDING_TIME && self.keys.is_superset(keys)
-    }
-}
-
-impl Drop for LeaderLocks {
-    fn drop(&mut self) {
-        let store = Arc::clone(&self.store);
-        let id = self.id;
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move { send(&*store, &LockMessage::Unlock { id }).await });
-        }
-    }
-}
-
-async fn send(store: &dyn Store, message: &LockMessage) {
-    if let (Some(cluster), Ok(body)) = (store.cluster(), serde_json::to_vec(message)) {
-        // Declaring the request abandoned from the start still sends it once, but prevents retries
-        // after a failover. The write can proceed without the locks, and lent locks time out.
-        let is_abandoned = &|| true;
-
-        // Errors are ignored, because the write reports its own error if the leader is unreachable.
-        let _ = cluster.forward(ForwardTopic::KeyLocks, Bytes::from(body), is_abandoned).await;
-    }
-}
+use crate::Service;
 
 /// The locks that followers hold on this node, by the IDs of their requests.
 #[derive(Default)]

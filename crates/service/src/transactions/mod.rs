@@ -45,9 +45,9 @@
 //! the transactions that add data fail.
 //!
 //! If a transaction gives up or fails, its caller chooses a fallback. A write that may have been
-//! applied is never repeated. A transaction that must run on a follower borrows the leader's locks
-//! after a conflict (`leader_locks.rs`), and one on PostgreSQL locks its keys in the database
-//! (`group/store_lock.rs`).
+//! applied is never repeated. After a conflict, a group asks the store for a turn on its keys, during
+//! which the writes of other nodes wait (`group/store_lock.rs`). A cluster's leader grants a turn by
+//! lending its locks (`leader_locks.rs`).
 
 #[cfg(test)]
 mod busy_key_tests;
@@ -57,7 +57,7 @@ mod fence_tests;
 mod flush_steps;
 mod group;
 mod key_locks;
-pub(crate) mod leader_locks;
+mod leader_locks;
 mod manager;
 mod reads;
 mod returning_clients;

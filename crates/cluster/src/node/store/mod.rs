@@ -1,5 +1,6 @@
 //! Implements the `Store` trait for a cluster node.
 
+mod key_turn;
 mod operations;
 mod shutdown;
 mod start;
@@ -19,6 +20,7 @@ use kvstore_types::{
 };
 use tokio::runtime::Runtime;
 
+use self::key_turn::BorrowedLocks;
 use super::LocalMember;
 use crate::{
     health::node_health::ListenerProblem,
@@ -220,8 +222,12 @@ impl<E: Replica> Store for ClusterStore<E> {
         Some(self)
     }
 
-    async fn take_turn(&self, _: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
-        None
+    async fn take_turn(&self, keys: BusyKeys<'_>) -> Option<Box<dyn KeyTurn>> {
+        // The leader's own locks already make other nodes wait, and a reader can use a snapshot.
+        if !self.is_follower() || keys.of_write.is_empty() {
+            return None;
+        }
+        Some(Box::new(BorrowedLocks::acquire(&self.member, keys.of_write).await))
     }
 
     async fn read_retained_range(

@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     Service, TransactionManager, collections::documents::is_hash_head, service::BatchWriteOutcome,
-    transactions::leader_locks::LeaderLocks,
 };
 
 pub(super) enum MergeAttempt {
@@ -70,17 +69,10 @@ impl Service {
 
         let manager = TransactionManager::new(self.clone());
         let _locks = manager.lock_keys(failed_keys(batch, &conflicts)).await?;
-        let mut _leader_locks = None;
-        let mut _store_lock = None;
+        let mut _turn = None;
         if lock_scope == LockScope::AllNodes {
-            let keys = failed_keys(batch, &conflicts);
-            if self.is_follower() {
-                _leader_locks = Some(LeaderLocks::acquire(&self.store, keys.collect()).await);
-            } else {
-                let keys = Vec::from_iter(keys);
-                _store_lock =
-                    self.store.take_turn(BusyKeys { changed: &keys, of_write: &keys }).await;
-            }
+            let keys = Vec::from_iter(failed_keys(batch, &conflicts));
+            _turn = self.store.take_turn(BusyKeys { changed: &keys, of_write: &keys }).await;
         }
 
         let mut merged = MergedBatch { items: batch.items().to_vec(), documents: Vec::new() };

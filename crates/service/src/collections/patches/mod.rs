@@ -82,9 +82,8 @@ impl Service {
             }
 
             // Local locks do not stop the clients of other nodes from changing the hash. The next
-            // attempt therefore also takes the database's locks, or on a follower the leader's. A
-            // follower merges by itself only if its leader has declined the merge, as older
-            // versions do.
+            // attempt therefore also takes a turn on its key. A follower merges by itself only if
+            // its leader has declined the merge, as older versions do.
             lock_scope = LockScope::AllNodes;
             outcome = self.write(batch, class).await?;
         }

@@ -28,14 +28,10 @@ use self::{
     handover::Handover,
     held_locks::HeldLocks,
     lock_queue::{requeue, start_released},
-    store_lock::StoreLock,
+    store_lock::{StoreLock, has_conflicting_write},
 };
 pub(super) use self::{grouping::combine_arrivals, lock_queue::watch_lock_queue};
-use super::{
-    key_locks::LockRequest,
-    leader_locks::LeaderLocks,
-    transaction::{AttemptOutcome, BoxedTransaction, Continuation, GroupKind},
-};
+use super::transaction::{AttemptOutcome, BoxedTransaction, Continuation, GroupKind};
 use crate::{Service, limits::RETRY_DELAY_MS_MAX};
 
 /// The number of conflicts after which a group still retries at once.
@@ -102,16 +98,14 @@ impl TransactionGroup {
         }
 
         let mut conflicts = 0;
-        let mut leader_locks = None;
         while !self.transactions.is_empty() {
             self.become_single_if_one_transaction_is_left();
-            if self.needs_leader_locks() {
-                Box::pin(self.lock_on_leader(&mut leader_locks)).await;
+            if self.needs_turn(conflicts) {
+                Box::pin(self.take_turn()).await;
             }
 
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
-                drop(leader_locks);
                 self.store_lock = StoreLock::default();
                 return self.finish().await;
             }
@@ -123,9 +117,6 @@ impl TransactionGroup {
             } else if matches!(outcome, AttemptOutcome::Conflict) {
                 conflicts += 1;
                 back_off(conflicts).await;
-                if self.needs_store_lock(conflicts) {
-                    self.lock_in_store().await;
-                }
             }
         }
     }
@@ -146,40 +137,16 @@ impl TransactionGroup {
         self.source = ReadSource::Store;
     }
 
-    /// Returns whether this node is a follower on which a transaction's write has conflicted. A
-    /// group's locks only exclude the transactions of this node, so the leader's clients could
-    /// cause a conflict in every attempt unless the leader locks the keys too.
-    fn needs_leader_locks(&self) -> bool {
-        self.transactions.iter().any(|transaction| transaction.has_conflicting_write())
-            && self.service.is_follower()
-    }
-
-    /// Makes sure that the leader has locked the keys of the previous attempt for this group.
-    async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
-        let used = self
-            .transactions
-            .iter()
-            .flat_map(|transaction| transaction.keys().chain(&transaction.usage().keys));
-        let keys = used.cloned().collect();
-        if locks.as_ref().is_some_and(|locks| locks.cover(&keys)) {
-            return;
-        }
-
-        // Release the old locks first, because the new request would wait for them.
-        *locks = None;
-        *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
-    }
-
     /// A group that only reads gets one more attempt first, which usually runs on a snapshot or on
-    /// entries that cannot conflict again.
-    fn needs_store_lock(&self, conflicts: u32) -> bool {
-        conflicts > 1
-            || self.transactions.iter().any(|transaction| transaction.has_conflicting_write())
+    /// entries that cannot conflict again. A run after a wrong guess must keep its entries.
+    fn needs_turn(&self, conflicts: u32) -> bool {
+        (conflicts > 1 || has_conflicting_write(&self.transactions))
+            && !matches!(self.source, ReadSource::DiscardedRun(_))
     }
 
-    async fn lock_in_store(&mut self) {
-        let is_locked = self.store_lock.acquire(&*self.service.store).await;
-        if is_locked {
+    async fn take_turn(&mut self) {
+        let has_turn = self.store_lock.acquire(&*self.service.store, &mut self.transactions).await;
+        if has_turn {
             // The keys now stay unchanged without a snapshot, on which scripts could not guess.
             self.source = ReadSource::Store;
         }

@@ -1,30 +1,30 @@
-//! Asks a store that several nodes share for this node's turn on the keys that have conflicted. A
-//! group's own locks only exclude the transactions of this node.
+//! Asks the store for this node's [turn](KeyTurn) on keys that have conflicted. A group's own locks
+//! only exclude the transactions of this node, so other nodes could cause a conflict in every attempt.
 
 use foldhash::HashSet;
 use kvstore_storage::{BusyKeys, KeyTurn, Store, limits::STORE_LOCK_KEYS_MAX};
 use kvstore_types::Key;
 
 use super::declared_keys::declared_keys;
-use crate::transactions::transaction::BoxedTransaction;
+use crate::transactions::{key_locks::LockRequest, transaction::BoxedTransaction};
 
 #[derive(Default)]
 pub(super) struct StoreLock {
-    lock: Option<Box<dyn KeyTurn>>,
+    turn: Option<Box<dyn KeyTurn>>,
     /// The keys of the conflicts so far, starting with the latest.
     keys: Vec<Key>,
 }
 
 impl StoreLock {
-    /// Makes the next lock include keys that another writer has changed.
+    /// Makes the next turn include keys that another writer has changed.
     pub(super) fn record_conflict(
         &mut self,
         mut changed_keys: HashSet<Key>,
         transactions: &[BoxedTransaction],
     ) {
-        // A write that was under way when the lock was granted can still cause one conflict.
-        if let Some(lock) = &self.lock
-            && changed_keys.iter().any(|key| lock.covers(key))
+        // A write that was under way when the turn was granted can still cause one conflict.
+        if let Some(turn) = &self.turn
+            && changed_keys.iter().any(|key| turn.covers(key))
         {
             return;
         }
@@ -39,14 +39,30 @@ impl StoreLock {
         keys.truncate(STORE_LOCK_KEYS_MAX);
         self.keys = keys;
 
-        self.lock = None;
+        // End the turn, because the next request would wait for it.
+        self.turn = None;
     }
 
-    /// Returns whether the lock is held.
-    pub(super) async fn acquire(&mut self, store: &dyn Store) -> bool {
-        if self.lock.is_none() {
-            self.lock = store.take_turn(BusyKeys { changed: &self.keys, of_write: &[] }).await;
+    /// Returns whether this node has the turn.
+    pub(super) async fn acquire(
+        &mut self,
+        store: &dyn Store,
+        transactions: &mut [BoxedTransaction],
+    ) -> bool {
+        if self.turn.is_none() {
+            let mut of_write = Vec::new();
+            if has_conflicting_write(transactions) {
+                for transaction in transactions {
+                    of_write.extend(transaction.keys().chain(&transaction.usage().keys).cloned());
+                }
+            }
+            self.turn =
+                store.take_turn(BusyKeys { changed: &self.keys, of_write: &of_write }).await;
         }
-        self.lock.is_some()
+        self.turn.is_some()
     }
+}
+
+pub(super) fn has_conflicting_write(transactions: &[BoxedTransaction]) -> bool {
+    transactions.iter().any(|transaction| transaction.has_conflicting_write())
 }

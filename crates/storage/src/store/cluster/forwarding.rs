@@ -6,6 +6,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use kvstore_types::{FailedPatch, ForwardId, Outcome, WriteBatch};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::SpaceClass;
@@ -22,6 +23,13 @@ pub enum ForwardTopic {
     RedisNode = 3,
     /// A request to lock or unlock keys for a transaction that runs on the follower.
     KeyLocks = 4,
+}
+
+/// The JSON body of a [`ForwardTopic::KeyLocks`] request. An empty response grants the locks.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum LockMessage {
+    Lock { id: u64, keys: Vec<String> },
+    Unlock { id: u64 },
 }
 
 /// A request that another node has forwarded to this one.
