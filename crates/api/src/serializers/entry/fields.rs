@@ -4,7 +4,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use kvstore_service::is_paged_head;
-use kvstore_types::{CollectionKind, Entry, Header};
+use kvstore_types::{Entry, Header};
 use percent_encoding::utf8_percent_encode;
 
 use super::{

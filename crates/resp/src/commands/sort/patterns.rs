@@ -7,14 +7,11 @@
 use bytes::Bytes;
 use kvstore_service::Collection;
 use kvstore_structures::{Hash, ViewError};
-use kvstore_types::{CollectionKind, Key, Projection};
+use kvstore_types::{Key, Projection};
 
 use crate::{
-    commands::{collections::range_replies::detached, value_types::type_name},
-    error::CommandError,
-    handler::command::CommandContext,
-    limits::SORT_LOOKUP_KEYS,
-    protocol::reply::Reply,
+    commands::value_types::type_name, error::CommandError, handler::command::CommandContext,
+    limits::SORT_LOOKUP_KEYS, protocol::reply::Reply,
 };
 
 const FIELD_ARROW: &[u8] = b"->";
