@@ -16,18 +16,18 @@ mod entries;
 mod limits;
 mod monitoring;
 mod redis;
+mod scheduler;
 mod service;
+mod tasks;
+mod tokens;
 mod transactions;
 
-pub use access::access_document::{TokenRecord, TokenSpec, count_tokens};
 pub use access::caller_cache::CallerCache;
-pub use access::tokens::{AuthenticationFailure, TokenCache};
 pub use administration::backup::PreparedBackup;
-pub use administration::backup_limiter::BackupTransfer;
-pub use administration::backup_tracker::BackupHealth;
+pub use administration::health::{NodeHealth, PersistenceStatus};
 pub use administration::scheduled_backups::BackupSchedule;
 pub use administration::usage::{KeyUsage, UsagePage, UsageTotals};
-pub use admission::session::{ResourceDemand, Session, SessionPauseGuard};
+pub use admission::backup_limiter::BackupTransfer;
 pub use admission::uploads::Upload;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{
@@ -37,6 +37,7 @@ pub use collections::{
 pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome};
 pub use entries::delete_range::DeletedRange;
 pub use entries::delete_value::{DeleteOutcome, DeleteValue};
+pub use entries::flush_steps::FlushStart;
 pub use entries::patch_value::{PatchOutcome, PatchValue};
 pub use entries::put_value::{PutOutcome, PutValue};
 pub use entries::read_many::ReadManyResult;
@@ -71,15 +72,20 @@ pub use kvstore_structures::{
     FunctionLibraries, FunctionLibrary, LibrariesDigest, LibraryFunction,
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
-pub use monitoring::health::{NodeHealth, PersistenceStatus};
+pub use monitoring::backup_tracker::BackupHealth;
 pub use monitoring::limit_log::{log_limit_once, log_setting_once};
 pub use monitoring::nodes::{NodeProbeState, OtherNodes};
 pub use monitoring::slow_log::{SlowLog, SlowLogEntry, SlowRequest};
 pub use redis::commands::{RedisBatch, RedisBatchMode, RedisCommandRunner, RedisFailure};
-pub use service::{Service, ServiceLimits};
-pub use transactions::{
-    DeclaredKeys, FlushStart, InlineRead, MissingKeyWatch, ReadObstacle, ReadPool, ReadRequirement,
-    TransactionManager, TransactionSpec,
+pub use scheduler::{
+    manager::TransactionManager,
+    spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
+    threads::ReadPool,
 };
+pub use service::session::{ResourceDemand, Session, SessionPauseGuard};
+pub use service::{Service, ServiceLimits};
+pub use tokens::access_document::{TokenRecord, TokenSpec, count_tokens};
+pub use tokens::{AuthenticationFailure, TokenCache};
+pub use transactions::{InlineRead, MissingKeyWatch, ReadObstacle};
 
 pub use kvstore_structures::is_paged_head;

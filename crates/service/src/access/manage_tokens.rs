@@ -1,5 +1,5 @@
 //! Creates, lists and revokes tokens. Each change replaces the
-//! [access document](crate::access::access_document) with a compare-and-swap on its revision.
+//! [access document](crate::tokens::access_document) with a compare-and-swap on its revision.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,8 +9,8 @@ use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Project
 use tokio::{sync::MutexGuard, time::timeout};
 
 use crate::{
-    Service, Session, TokenRecord, TokenSpec, access::access_document::AccessDocument,
-    limits::TOKENS_MAX, service::BatchWriteOutcome,
+    Service, Session, TokenRecord, TokenSpec, limits::TOKENS_MAX, service::BatchWriteOutcome,
+    tokens::access_document::AccessDocument,
 };
 
 /// How long a request waits for other requests that list or change tokens.

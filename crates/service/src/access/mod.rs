@@ -1,8 +1,6 @@
 //! Authentication and authorization: tokens, permissions and signed URLs.
 
-pub(crate) mod access_document;
 pub(crate) mod caller_cache;
 mod manage_tokens;
 mod reload_tokens;
 mod signed_urls;
-pub(crate) mod tokens;

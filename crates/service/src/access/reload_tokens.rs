@@ -1,5 +1,5 @@
 //! Periodically reloads this node's cached copy of the
-//! [access document](crate::access::access_document).
+//! [access document](crate::tokens::access_document).
 //!
 //! The copy is *current* for `CACHE_TTL` after a linearizable read. If the copy is not current, the
 //! node falls back to a stale read of its local data, which may lack revocations. The cache is
@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvstore_types::Consistency;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Service, access::tokens::CACHE_TTL};
+use crate::{Service, tokens::CACHE_TTL};
 
 /// The interval between reloads of the access document.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);

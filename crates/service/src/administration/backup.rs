@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     BackupTransfer, Service, Session,
-    administration::backup_limiter::BackupPermit,
+    admission::backup_limiter::BackupPermit,
     limits::{BACKUP_ON_FULL_DISK_SECONDS_MAX, CHECKPOINT_WAIT_MS_MAX},
 };
 

@@ -2,8 +2,7 @@
 
 mod archive;
 pub(crate) mod backup;
-pub(crate) mod backup_limiter;
-pub(crate) mod backup_tracker;
 mod compaction;
+pub(crate) mod health;
 pub(crate) mod scheduled_backups;
 pub(crate) mod usage;

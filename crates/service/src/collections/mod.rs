@@ -16,7 +16,6 @@ mod patches;
 mod probation_tests;
 mod reclamation;
 mod size;
-mod tasks;
 #[cfg(test)]
 mod tests;
 

@@ -2,6 +2,7 @@
 //! limits and the memory budget.
 
 mod checks;
+pub(crate) mod session;
 mod writes;
 
 use std::{
@@ -23,10 +24,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     OtherNodes, SlowLog, SlowRequest, TokenCache,
-    administration::{backup_limiter::BackupLimiter, backup_tracker::BackupTracker},
-    admission::{load::NodeLoad, low_space::LowSpacePolicy, uploads::Uploads},
+    admission::{
+        backup_limiter::BackupLimiter, load::NodeLoad, low_space::LowSpacePolicy, uploads::Uploads,
+    },
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
-    transactions::state::TransactionState,
+    monitoring::backup_tracker::BackupTracker,
+    scheduler::state::TransactionState,
 };
 
 /// The configurable limits of the service.

@@ -10,12 +10,11 @@ use kvstore_structures::{
 use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{
-    test_store::{SteppedStore, SteppedWrite, StoreKind},
-    transaction::SchedulingMode,
-    *,
+use super::test_store::{SteppedStore, SteppedWrite, StoreKind};
+use crate::{
+    Service, ServiceLimits, TransactionManager, TransactionSpec,
+    scheduler::transaction::SchedulingMode,
 };
-use crate::{Service, ServiceLimits};
 
 type TransactionHandle = JoinHandle<Option<usize>>;
 

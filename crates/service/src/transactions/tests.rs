@@ -14,8 +14,10 @@ use kvstore_types::{
     WriteBatch,
 };
 
-use super::{transaction::SchedulingMode, *};
-use crate::{ResourceDemand, Service, ServiceLimits};
+use crate::{
+    ReadRequirement, ResourceDemand, Service, ServiceLimits, TransactionManager, TransactionSpec,
+    scheduler::transaction::SchedulingMode,
+};
 
 struct TransactionFixture {
     service: Service,

@@ -147,7 +147,7 @@ impl CollectionRequest {
 impl Service {
     /// Handles another node's request. If it fails without effect, that node repeats it and reports
     /// its own error.
-    pub(in crate::collections) async fn respond_to_append(
+    pub(crate) async fn respond_to_append(
         self,
         ForwardedRequest { body, id, response, .. }: ForwardedRequest,
     ) {

@@ -50,7 +50,7 @@ impl CollectorRound {
 }
 
 impl Service {
-    pub(super) async fn run_collector(&self) {
+    pub(crate) async fn run_collector(&self) {
         describe_counter!(
             DELETED_PARTS,
             "Hidden entries that the garbage collector has removed. A large collection stores its \

@@ -11,7 +11,7 @@ use crate::{Service, service::BatchWriteOutcome};
 
 impl Service {
     /// Handles each merge in a separate task, until `shutdown` is canceled.
-    pub(in crate::collections) async fn serve_merges(&self, shutdown: &CancellationToken) {
+    pub(crate) async fn serve_merges(&self, shutdown: &CancellationToken) {
         let Some(cluster) = self.store.cluster() else { return };
         let mut merges = cluster.forwarded_merges();
         while let Some(Some(merge)) = shutdown.run_until_cancelled(merges.recv()).await {

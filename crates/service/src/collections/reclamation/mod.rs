@@ -78,7 +78,7 @@ impl ReclaimProgress {
 }
 
 impl Service {
-    pub(super) async fn run_field_reclamation(&self) {
+    pub(crate) async fn run_field_reclamation(&self) {
         describe_counter!(EXPIRED_FIELDS, "Expired fields of hashes that this node has deleted.");
         describe_gauge!(
             DELAY,

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::{
     Service, Session,
-    transactions::spec::{DeclaredKeys, ReadRequirement},
+    scheduler::spec::{DeclaredKeys, ReadRequirement},
 };
 
 /// The distinct keys of a read.

@@ -17,10 +17,10 @@ use kvstore_structures::{AwaitedPart, ReadBarrier, ServiceError, TransactionView
 use kvstore_types::{Consistency, limits::READ_KEYS_MAX};
 
 use self::on_thread::read_on_thread;
-use super::threads::ReadPool;
 use crate::{
     Session,
     limits::{INLINE_READ_ATTEMPTS_MAX, UNLIMITED_RETRIES},
+    scheduler::threads::ReadPool,
 };
 
 /// How an attempt to read on an async worker ended.

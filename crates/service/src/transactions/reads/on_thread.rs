@@ -11,7 +11,7 @@ use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     Service,
-    transactions::{
+    scheduler::{
         manager::TransactionManager,
         spec::TransactionSpec,
         threads::{ReadPool, ThreadPermit},

@@ -9,8 +9,10 @@ use blake3::Hash;
 use kvstore_structures::{Caller, Permission, PermissionGrant};
 use kvstore_types::Timestamp;
 
-use super::failure::AuthenticationFailure;
-use crate::access::access_document::{AccessDocument, TokenRecord};
+use super::{
+    access_document::{AccessDocument, TokenRecord},
+    failure::AuthenticationFailure,
+};
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TableState {

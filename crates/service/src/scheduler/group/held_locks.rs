@@ -3,7 +3,7 @@
 use foldhash::HashSet;
 use kvstore_types::Key;
 
-use crate::transactions::{
+use crate::scheduler::{
     key_locks::{KeyLocks, LockRequest, ReadyLists},
     transaction::BoxedTransaction,
 };

@@ -7,9 +7,9 @@ use kvstore_types::Timestamp;
 
 use super::{
     CACHE_TTL, TokenCache,
+    access_document::AccessDocument,
     table::{TableState, TokenTable},
 };
-use crate::access::access_document::AccessDocument;
 
 impl TokenCache {
     /// Updates the cache from a reliable read. Callers whose tokens were removed or changed are

@@ -10,8 +10,6 @@
 //! A *transient* key is created and deleted within one commit, so it is never stored. If other nodes
 //! share the store, that commit writes a marker in its place, and a watch covers that marker too.
 
-mod watched_keys;
-
 use std::{
     sync::{Arc, Weak},
     time::Instant,
@@ -24,8 +22,7 @@ use kvstore_structures::{
 use kvstore_types::{Consistency, Key, Projection, Revision, Timestamp};
 use tokio::sync::Mutex;
 
-pub(super) use self::watched_keys::WatchedKeys;
-use crate::{Session, limits::WATCH_FEED_INTERVAL};
+use crate::{Session, limits::WATCH_FEED_INTERVAL, scheduler::watched_keys::WatchedKeys};
 
 type KeyRevisions = Vec<(Key, Option<Revision>)>;
 

@@ -16,7 +16,7 @@ use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Key, Projection};
 use crate::limits::{WATCH_FEED_EVENTS, WATCH_FEED_INTERVAL};
 
 #[derive(Default)]
-pub(in crate::transactions) struct WatchedKeys {
+pub(crate) struct WatchedKeys {
     table: Mutex<Table>,
     /// Whether the table has any key, which each commit asks without taking its lock.
     has_keys: AtomicBool,
@@ -48,7 +48,7 @@ struct FeedPosition {
 
 impl WatchedKeys {
     /// Starts to count the writes of keys, and returns each with its count so far.
-    pub(super) fn add(&self, keys: &[Key]) -> Vec<(Key, u64)> {
+    pub(crate) fn add(&self, keys: &[Key]) -> Vec<(Key, u64)> {
         let mut table = self.table();
         self.has_keys.store(true, Ordering::SeqCst);
 
@@ -61,7 +61,7 @@ impl WatchedKeys {
         counts
     }
 
-    pub(super) fn remove<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+    pub(crate) fn remove<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
         let mut table = self.table();
         for key in keys {
             let Some(watched) = table.keys.get_mut(key) else { continue };
@@ -79,7 +79,7 @@ impl WatchedKeys {
         self.has_keys.store(!table.keys.is_empty(), Ordering::SeqCst);
     }
 
-    pub(super) fn has_counted_more(&self, counts: &[(Key, u64)]) -> bool {
+    pub(crate) fn has_counted_more(&self, counts: &[(Key, u64)]) -> bool {
         let table = self.table();
         counts.iter().any(|(key, count)| table.keys.get(key).is_none_or(|key| key.writes != *count))
     }
@@ -87,14 +87,14 @@ impl WatchedKeys {
     /// Counts the keys that a commit of this node has created and deleted again. The store reports
     /// nothing for them.
     #[inline]
-    pub(in crate::transactions) fn record_transient(&self, keys: &[Key]) {
+    pub(crate) fn record_transient(&self, keys: &[Key]) {
         if !keys.is_empty() && self.has_keys.load(Ordering::SeqCst) {
             self.count_writes(keys.iter());
         }
     }
 
     /// Counts every write that was acknowledged before this call, and returns the number of gaps.
-    pub(super) async fn read_feed(&self, store: &dyn Store) -> Result<u64, StoreError> {
+    pub(crate) async fn read_feed(&self, store: &dyn Store) -> Result<u64, StoreError> {
         store.check_change_feed()?;
         let earlier_reads = self.begun_reads.load(Ordering::SeqCst);
         let mut position = self.feed.lock().await;
@@ -109,7 +109,7 @@ impl WatchedKeys {
     }
 
     /// Keeps reading the feed in the background until no key is watched.
-    pub(super) fn follow_feed(self: &Arc<Self>, store: &Arc<dyn Store>) {
+    pub(crate) fn follow_feed(self: &Arc<Self>, store: &Arc<dyn Store>) {
         let had_task = std::mem::replace(&mut self.table().has_task, true);
         if had_task {
             return;

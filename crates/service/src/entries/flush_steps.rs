@@ -19,8 +19,15 @@ use kvstore_types::{
     WriteBatch,
 };
 
-use super::{ReadRequirement, TransactionManager, TransactionSpec, transaction::SchedulingMode};
-use crate::{DeletedRange, Service, Session, service::BatchWriteOutcome};
+use crate::{
+    DeletedRange, Service, Session,
+    scheduler::{
+        manager::TransactionManager,
+        spec::{ReadRequirement, TransactionSpec},
+        transaction::SchedulingMode,
+    },
+    service::BatchWriteOutcome,
+};
 
 /// The moment at which a flush began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

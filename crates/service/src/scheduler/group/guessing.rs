@@ -8,9 +8,7 @@ use kvstore_storage::Reservation;
 use kvstore_structures::{GuessedRun, TransactionView, Verification};
 
 use super::attempt::ReadSource;
-use crate::{
-    Service, limits::SLOW_GUESSED_RUN_DIVISOR, transactions::transaction::BoxedTransaction,
-};
+use crate::{Service, limits::SLOW_GUESSED_RUN_DIVISOR, scheduler::transaction::BoxedTransaction};
 
 /// Lets a group with scripts guess, unless one of its transactions has stopped doing so. Returns the
 /// start of the run in that case.

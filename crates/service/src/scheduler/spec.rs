@@ -23,7 +23,7 @@ pub enum ReadRequirement {
 
 impl ReadRequirement {
     /// Returns the read that satisfies this requirement, if one is needed.
-    pub(super) const fn projection(self) -> Option<Projection> {
+    pub(crate) const fn projection(self) -> Option<Projection> {
         match self {
             Self::Nothing => None,
             Self::Header => Some(Projection::Header),
@@ -65,7 +65,7 @@ pub struct TransactionSpec {
 
 impl TransactionSpec {
     /// Describes one atomic operation that may block, and is retried until its deadline.
-    pub(super) fn new(caller: Arc<Caller>, keys: impl IntoIterator<Item = Key>) -> Self {
+    pub(crate) fn new(caller: Arc<Caller>, keys: impl IntoIterator<Item = Key>) -> Self {
         Self {
             caller,
             keys: keys.into_iter().map(|key| (key, ReadRequirement::Value)).collect(),

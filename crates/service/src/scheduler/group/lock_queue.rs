@@ -11,7 +11,7 @@ use super::{TransactionGroup, grouping::group_released, handover::Handover};
 use crate::{
     Service,
     limits::OVERDUE_CHECK_MS,
-    transactions::{
+    scheduler::{
         key_locks::{LockRequest as _, QueueCheck, ReadyLists},
         transaction::{AttemptOutcome, BoxedTransaction, GroupKind},
     },
@@ -43,7 +43,7 @@ pub(super) fn start_released(
 
 /// Ends overdue transactions for as long as any transaction waits for locks, so that no transaction
 /// needs its own timer.
-pub(in crate::transactions) fn watch_lock_queue(service: &Arc<Service>) {
+pub(crate) fn watch_lock_queue(service: &Arc<Service>) {
     if service.transactions.locks.try_become_watcher() {
         tokio::spawn(end_overdue_transactions(Arc::clone(service)));
     }

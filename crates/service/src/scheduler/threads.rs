@@ -24,14 +24,14 @@ pub enum ReadPool {
     Parts,
 }
 
-pub(super) struct ThreadPools {
+pub(crate) struct ThreadPools {
     /// The pool for transactions that may block, such as scripts.
     pub(super) blocking: ThreadPool,
     /// The pool for other transactions on large values.
     pub(super) heavy_writes: ThreadPool,
-    pub(super) heavy_reads: ThreadPool,
-    pub(super) listings: ThreadPool,
-    pub(super) part_reads: ThreadPool,
+    pub(crate) heavy_reads: ThreadPool,
+    pub(crate) listings: ThreadPool,
+    pub(crate) part_reads: ThreadPool,
 }
 
 impl Default for ThreadPools {
@@ -49,7 +49,7 @@ impl Default for ThreadPools {
     }
 }
 
-pub(super) struct ThreadPool {
+pub(crate) struct ThreadPool {
     permits: Arc<Semaphore>,
     on_timeout: RejectionReason,
 }
@@ -71,7 +71,7 @@ impl ThreadPool {
     }
 
     /// Waits for a free thread, and fails if none is available by `deadline`.
-    pub(super) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
+    pub(crate) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
         match timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(ThreadPermit(permit)),
             // The deadline has passed, or the pool is closed.
@@ -80,12 +80,12 @@ impl ThreadPool {
     }
 }
 
-pub(super) struct ThreadPermit(OwnedSemaphorePermit);
+pub(crate) struct ThreadPermit(OwnedSemaphorePermit);
 
 impl ThreadPermit {
     /// The thread counts against its pool until the work ends, even if this future is dropped
     /// earlier.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ServiceError> {

@@ -6,7 +6,7 @@ use kvstore_storage::{BusyKeys, KeyTurn, Store, limits::STORE_LOCK_KEYS_MAX};
 use kvstore_types::Key;
 
 use super::declared_keys::declared_keys;
-use crate::transactions::{key_locks::LockRequest, transaction::BoxedTransaction};
+use crate::scheduler::{key_locks::LockRequest, transaction::BoxedTransaction};
 
 #[derive(Default)]
 pub(super) struct StoreLock {

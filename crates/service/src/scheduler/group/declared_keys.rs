@@ -4,7 +4,7 @@ use foldhash::{HashSet, HashSetExt};
 use kvstore_structures::part_keys::LIBRARIES_DIGEST_KEY;
 use kvstore_types::{Key, Projection};
 
-use crate::transactions::{spec::ReadRequirement, transaction::BoxedTransaction};
+use crate::scheduler::{spec::ReadRequirement, transaction::BoxedTransaction};
 
 /// Returns the distinct declared keys that must be read, each with a projection that satisfies all
 /// transactions. The keys whose values are needed come first, and the digest of the libraries comes

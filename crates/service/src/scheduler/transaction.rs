@@ -28,7 +28,7 @@ pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
 /// Keeps some keys locked until it is dropped.
 pub(crate) type LockGuard = Box<dyn Send>;
 
-pub(super) struct Transaction<W: ?Sized> {
+pub(crate) struct Transaction<W: ?Sized> {
     id: u64,
     spec: TransactionSpec,
     state: RetryState,
@@ -45,7 +45,7 @@ pub(super) struct Transaction<W: ?Sized> {
 }
 
 /// A transaction's closure and the channel for returning its result to the session.
-pub(super) trait TransactionWork: Send {
+pub(crate) trait TransactionWork: Send {
     /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
 
@@ -56,7 +56,7 @@ pub(super) trait TransactionWork: Send {
 }
 
 /// How a transaction has ended.
-pub(super) enum TransactionEnd {
+pub(crate) enum TransactionEnd {
     Committed,
     /// Every attempt conflicted.
     GaveUp,
@@ -66,7 +66,7 @@ pub(super) enum TransactionEnd {
 /// Where and with which other transactions a transaction runs. A transaction only ever moves down
 /// this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SchedulingMode {
+pub(crate) enum SchedulingMode {
     /// It is known to be short, so it has no time limit and never waits behind scripts for a thread.
     Quick,
     /// It may be slow, and tries an async worker under a time limit. Short scripts need this,

@@ -93,7 +93,7 @@ impl TransactionManager {
 
     /// Submits a closure at once, and returns a future for its result.
     #[inline(always)]
-    pub(super) fn run<T: Send + 'static, E: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static, E: Send + 'static>(
         &self,
         spec: TransactionSpec,
         mode: SchedulingMode,

@@ -14,18 +14,18 @@ use tokio_util::sync::CancellationToken;
 use super::{
     key_locks::KeyLocks, leader_locks::LentLocks, manager::Arrivals,
     returning_clients::ReturningClients, threads::ThreadPools, transaction::BoxedTransaction,
-    watches::WatchedKeys,
+    watched_keys::WatchedKeys,
 };
 use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
 
 #[derive(Default)]
 pub(crate) struct TransactionState {
-    pub(super) locks: KeyLocks<BoxedTransaction>,
-    pub(super) threads: ThreadPools,
+    pub(crate) locks: KeyLocks<BoxedTransaction>,
+    pub(crate) threads: ThreadPools,
     pub(super) arrivals: Arrivals,
     pub(super) returning: ReturningClients,
     pub(super) lent: LentLocks,
-    pub(super) watches: Arc<WatchedKeys>,
+    pub(crate) watches: Arc<WatchedKeys>,
     /// Canceled near the end of a shutdown, after which no write waits for a lock.
     closed: CancellationToken,
 }

@@ -23,13 +23,13 @@ use super::{
 };
 use crate::{
     admission::low_space::SpaceClaim,
-    service::BatchWriteOutcome,
-    transactions::{
+    scheduler::{
         key_locks::LockRequest,
         spec::ReadRequirement,
         threads::{ThreadPermit, ThreadPool, ThreadPools},
         transaction::{AttemptOutcome, BoxedTransaction, GroupKind, SchedulingMode},
     },
+    service::BatchWriteOutcome,
 };
 
 /// Where the next attempt gets its entries.

@@ -13,7 +13,7 @@ use kvstore_types::WriteBatch;
 use super::handover::Handover;
 use crate::{
     limits::COMBINED_STEPS_MAX,
-    transactions::{
+    scheduler::{
         key_locks::LockRequest,
         transaction::{BoxedTransaction, GroupKind},
     },
@@ -70,7 +70,7 @@ impl ShortGroups {
 }
 
 /// Passes `start` each group of transactions that have arrived together and share no keys.
-pub(in crate::transactions) fn combine_arrivals(
+pub(crate) fn combine_arrivals(
     transactions: Vec<BoxedTransaction>,
     store: &dyn Store,
     mut start: impl FnMut(Vec<BoxedTransaction>),
@@ -170,7 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::transactions::transaction::SchedulingMode;
+    use crate::scheduler::transaction::SchedulingMode;
 
     impl LockRequest for (u64, Vec<Key>) {
         fn id(&self) -> u64 {

@@ -1,5 +1,5 @@
 //! Authenticates tokens against this node's cache of the
-//! [access document](crate::access::access_document). The *root token* comes from `KVSTORE_TOKEN`
+//! [access document](crate::tokens::access_document). The *root token* comes from `KVSTORE_TOKEN`
 //! and is not in that document.
 //!
 //! Each node reloads the document frequently, so a token that is revoked on one node is rejected by
@@ -7,6 +7,7 @@
 //! the root token, except for `/metrics`. A *stale read* returns this node's local data, which may
 //! lack revocations, so it is not enough either.
 
+pub(crate) mod access_document;
 mod failure;
 mod table;
 mod updates;
@@ -217,7 +218,7 @@ impl TokenCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{TokenRecord, TokenSpec, access::access_document::AccessDocument};
+    use crate::{TokenRecord, TokenSpec, tokens::access_document::AccessDocument};
     use kvstore_structures::{Permission, PermissionGrant};
 
     fn document(tokens: &[(&str, Permission)]) -> AccessDocument {
