@@ -5,6 +5,15 @@
 //! This tier enforces the rules that apply to every protocol: permissions, limits, the memory
 //! budget and shutdown. It does not depend on HTTP or SQL. Each request starts with
 //! [`Service::enter`].
+//!
+//! No layer in this table uses a layer above it:
+//!
+//! | Layer | Folders |
+//! |---|---|
+//! | Operations | `entries`, `collections`, `change_feed`, `redis`, `administration`, `access` |
+//! | Their shared steps | `transactions`, `cluster` |
+//! | `Service` and `Session` | `service` |
+//! | The components that `Service` holds | `scheduler`, `admission`, `tokens`, `monitoring` |
 
 mod access;
 mod administration;
@@ -51,25 +60,9 @@ pub use kvstore_storage::{
     RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError, StoreState,
     StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
 };
-pub use kvstore_structures::Audience;
-pub use kvstore_structures::Caller;
-pub use kvstore_structures::Channel;
-pub use kvstore_structures::DeletionAudit;
-pub use kvstore_structures::LongName;
-pub use kvstore_structures::PendingRejection;
-pub use kvstore_structures::Permission;
-pub use kvstore_structures::PermissionGrant;
-pub use kvstore_structures::ServiceError;
 pub use kvstore_structures::{
-    Collection, CollectionSettings, Consumer, ConsumerGroup, Element, FieldDeadline, FieldExpiry,
-    FieldTtl, GroupsSize, MemberFilter, MemberUse, PendingEntry, StreamCounters, StreamGroups,
-    format_double, format_stream_id, has_field_ttls, parse_score, parse_stream_id, score_key,
-};
-pub use kvstore_structures::{
-    CommitRevisions, KeyExpiry, TransactionValue, TransactionView, ViewError,
-};
-pub use kvstore_structures::{
-    FunctionLibraries, FunctionLibrary, LibrariesDigest, LibraryFunction,
+    Caller, Channel, CollectionSettings, DeletionAudit, Element, FunctionLibraries, LongName,
+    PendingRejection, Permission, PermissionGrant, ServiceError, is_paged_head,
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use monitoring::backup_tracker::BackupHealth;
@@ -78,7 +71,6 @@ pub use monitoring::nodes::{NodeProbeState, OtherNodes};
 pub use monitoring::slow_log::{SlowLog, SlowLogEntry, SlowRequest};
 pub use redis::commands::{RedisBatch, RedisBatchMode, RedisCommandRunner, RedisFailure};
 pub use scheduler::{
-    manager::TransactionManager,
     spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
     threads::ReadPool,
 };
@@ -87,5 +79,3 @@ pub use service::{Service, ServiceLimits};
 pub use tokens::access_document::{TokenRecord, TokenSpec, count_tokens};
 pub use tokens::{AuthenticationFailure, TokenCache};
 pub use transactions::{InlineRead, MissingKeyWatch, ReadObstacle};
-
-pub use kvstore_structures::is_paged_head;

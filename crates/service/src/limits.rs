@@ -1,6 +1,6 @@
 //! Limits and timeouts of the service tier.
 //!
-//! The comments use the terms of [`transactions`](crate::transactions) and
+//! The comments use the terms of [`scheduler`](crate::scheduler) and
 //! [`kvstore_structures`], and also these:
 //!
 //! - A *queue worker* is a client that takes jobs from a queue.

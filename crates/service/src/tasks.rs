@@ -1,4 +1,6 @@
-//! Starts the background tasks of collections, and serves the requests of other nodes.
+//! Starts the background tasks of collections and long names, and serves the requests of other nodes.
+
+use std::sync::Arc;
 
 use kvstore_storage::ForwardTopic;
 use tokio_util::sync::CancellationToken;
@@ -12,6 +14,9 @@ impl Service {
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, |request| {
             self.clone().respond_to_append(request)
         });
+        let lend_locks = self.serve_forwarded(ForwardTopic::KeyLocks, &shutdown, |request| {
+            Arc::clone(&self.scheduler).respond_about_locks(request)
+        });
         let collect = async {
             tokio::join!(
                 self.run_collector(),
@@ -23,7 +28,7 @@ impl Service {
         tokio::join!(
             serve,
             self.serve_merges(&shutdown),
-            self.lend_locks(&shutdown),
+            lend_locks,
             shutdown.run_until_cancelled(collect)
         );
     }

@@ -34,7 +34,7 @@ pub(crate) async fn transact<T: Send + 'static>(
     source: &ViewSource,
     body: impl FnOnce(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    let mut view = TransactionView::new(source, Caller::unrestricted(), 1);
+    let mut view = source.view(Caller::unrestricted(), 1);
     view.set_runtime(Some(Handle::current()));
 
     let run = move || {

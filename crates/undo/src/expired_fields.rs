@@ -2,7 +2,7 @@
 //! an ordinary JSON object, so the undo copies it as one.
 
 use bytes::Bytes;
-use kvstore_service::{FieldDeadline, has_field_ttls};
+use kvstore_structures::{FieldDeadline, has_field_ttls};
 use kvstore_types::{Entry, MediaType, Timestamp};
 use serde::Deserialize;
 use serde_json::value::RawValue;

@@ -4,9 +4,8 @@ use std::io::{self, Write};
 
 use base64::{engine::general_purpose::STANDARD, write::EncoderWriter};
 use bytes::Bytes;
-use kvstore_service::{
-    Budget, RedisBatch, RedisBatchMode, RejectionReason, Reservation, format_double,
-};
+use kvstore_service::{Budget, RedisBatch, RedisBatchMode, RejectionReason, Reservation};
+use kvstore_structures::format_double;
 
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE},

@@ -1,7 +1,8 @@
 //! `PFADD`, `PFCOUNT` and `PFMERGE`.
 
 use bytes::Bytes;
-use kvstore_service::{Permission, TransactionValue};
+use kvstore_service::Permission;
+use kvstore_structures::TransactionValue;
 
 use super::strings::values::read_string;
 use crate::{

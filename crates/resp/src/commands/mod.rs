@@ -46,7 +46,8 @@ mod value_types;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kvstore_service::{MemberUse, ReadRequirement};
+use kvstore_service::ReadRequirement;
+use kvstore_structures::MemberUse;
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{

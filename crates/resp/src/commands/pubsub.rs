@@ -1,7 +1,8 @@
 //! `PUBLISH` and `SPUBLISH`, which write a short-lived entry, and `PUBSUB`.
 
 use bytes::Bytes;
-use kvstore_service::{Audience, Caller};
+use kvstore_service::Caller;
+use kvstore_structures::Audience;
 
 use super::clients::check_only_node;
 use crate::{

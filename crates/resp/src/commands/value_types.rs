@@ -1,7 +1,7 @@
 //! Maps stored values to Redis types. The media type names the kind of a collection, a JSON object
 //! is a hash, and everything else is a string.
 
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{error::CommandError, handler::command::CommandContext};

@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, time::Instant};
 
-use kvstore_service::TransactionView;
+use kvstore_structures::TransactionView;
 use tokio_util::sync::CancellationToken;
 
 use crate::{

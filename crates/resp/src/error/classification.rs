@@ -1,7 +1,8 @@
 //! Classifies a `CommandError`, so that the connection and the executor can choose their reaction.
 //! An error can belong to several classes.
 
-use kvstore_service::{RejectionReason, ServiceError, ViewError};
+use kvstore_service::{RejectionReason, ServiceError};
+use kvstore_structures::ViewError;
 
 use super::{CommandError, REPLY_TOO_LARGE_TEXT, TIMED_OUT_TEXT};
 

@@ -8,7 +8,8 @@ mod reporting;
 
 use std::borrow::Cow;
 
-use kvstore_service::{AuthenticationFailure, RejectionReason, ServiceError, ViewError};
+use kvstore_service::{AuthenticationFailure, RejectionReason, ServiceError};
+use kvstore_structures::ViewError;
 
 pub(crate) use self::exceeded_limit::{ExceededLimit, hold_exceeded_limits};
 

@@ -4,9 +4,9 @@
 use std::io;
 
 use kvstore_service::{
-    Rejection, RejectionClass, RejectionReason, ServiceError, ViewError, log_limit_once,
-    log_setting_once,
+    Rejection, RejectionClass, RejectionReason, ServiceError, log_limit_once, log_setting_once,
 };
+use kvstore_structures::ViewError;
 
 use super::{ABANDONED_TEXT, CommandError, NO_AUTH};
 use crate::protocol::reply::Reply;

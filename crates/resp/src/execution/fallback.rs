@@ -133,7 +133,8 @@ impl<E: Into<CommandError>> From<E> for TransactionOutcome {
 
 #[cfg(test)]
 mod tests {
-    use kvstore_service::{ServiceError, ViewError};
+    use kvstore_service::ServiceError;
+    use kvstore_structures::ViewError;
 
     use super::{Obstacle::*, Shape::*, TransactionOutcome::*, *};
 

@@ -2,7 +2,7 @@
 //! PostgreSQL, a pipeline of such commands would otherwise wait for a round trip for each of them.
 
 use foldhash::HashMap;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 use kvstore_types::{Key, Projection};
 
 use crate::{

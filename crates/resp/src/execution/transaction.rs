@@ -11,7 +11,8 @@
 
 use std::{sync::Arc, time::Instant};
 
-use kvstore_service::{Caller, TransactionSpec, TransactionView, ViewError, deliberate_bug};
+use kvstore_service::{Caller, TransactionSpec, deliberate_bug};
+use kvstore_structures::{TransactionView, ViewError};
 use kvstore_types::ForwardId;
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
@@ -128,7 +129,7 @@ impl TransactionPlan {
         let result = if replies_early {
             Box::pin(reply_before_commit(context, spec, closure)).await
         } else {
-            session.transact(&node.transactions, spec, closure).await
+            session.transact(spec, closure).await
         };
 
         let last_attempt = match result {
@@ -366,7 +367,7 @@ async fn reply_before_commit(
     tokio::select! {
         biased;
         Some(done) = early.recv() => Ok(Some(Ok(done))),
-        done = context.session.transact(&context.node.transactions, spec, closure) => {
+        done = context.session.transact(spec, closure) => {
             // The channel has a result if the last attempt succeeded.
             let Some(last_attempt) = done? else { return Ok(None) };
             Ok(last_attempt.map(|_| early.try_recv().ok()).transpose())

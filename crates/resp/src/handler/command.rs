@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::{ReadRequirement, TransactionView, ViewError};
+use kvstore_service::ReadRequirement;
+use kvstore_structures::{TransactionView, ViewError};
 use kvstore_types::Key;
 
 use crate::{

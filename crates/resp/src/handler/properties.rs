@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore_service::{MemberUse, ReadRequirement};
+use kvstore_service::ReadRequirement;
+use kvstore_structures::MemberUse;
 use kvstore_types::{CollectionKind, Edit, Expiry, Ttl};
 
 use super::subcommands::Subcommands;

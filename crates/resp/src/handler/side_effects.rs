@@ -1,5 +1,5 @@
 //! The effects of commands outside their view. A run that
-//! [may guess](kvstore_service::TransactionView::may_guess) postpones them until its result is final,
+//! [may guess](kvstore_structures::TransactionView::may_guess) postpones them until its result is final,
 //! because a run on a wrong guess must leave no trace.
 
 use std::sync::{

@@ -2,7 +2,7 @@
 //! a client may cache the reply.
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{

@@ -1,7 +1,7 @@
 //! Converts the replies of commands to Lua values, following the rules that Redis uses for RESP2 in
 //! scripts.
 
-use kvstore_service::format_double;
+use kvstore_structures::format_double;
 use mlua::{Lua, Value};
 
 use super::quota::{ELEMENT_BYTES, ScriptQuota};

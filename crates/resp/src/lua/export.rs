@@ -2,7 +2,8 @@
 //! rules that Redis uses for RESP2.
 
 use bytes::Bytes;
-use kvstore_service::{Budget, format_double};
+use kvstore_service::Budget;
+use kvstore_structures::format_double;
 use mlua::{Table, Value};
 
 use super::quota::ScriptQuota;

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use kvstore_service::LibraryFunction;
+use kvstore_structures::LibraryFunction;
 use kvstore_types::escape;
 use mlua::{LuaString, Table};
 

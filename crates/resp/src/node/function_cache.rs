@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_service::{FunctionLibraries, FunctionLibrary, LibrariesDigest, TransactionView};
+use kvstore_service::FunctionLibraries;
+use kvstore_structures::{FunctionLibrary, LibrariesDigest, TransactionView};
 use parking_lot::RwLock;
 
 use crate::{error::CommandError, limits::FUNCTION_NAME_BYTES_MAX, node::script_cache::RunHints};

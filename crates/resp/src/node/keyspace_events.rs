@@ -10,7 +10,7 @@
 //! | `E` | `__keyevent@0__:del` | `a` |
 
 use bytes::Bytes;
-use kvstore_service::Audience;
+use kvstore_structures::Audience;
 use kvstore_types::{ChangeEvent, CollectionKind, Revision};
 
 use crate::{

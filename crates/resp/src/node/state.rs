@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use kvstore_service::{Budget, Service, TransactionManager};
+use kvstore_service::{Budget, Service};
 use parking_lot::Mutex;
 
 use crate::node::{
@@ -72,7 +72,6 @@ impl InfoStats {
 pub(crate) struct RespNode {
     pub(crate) service: Service,
     pub(crate) settings: RespSettings,
-    pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
     /// Disconnects the clients while this cluster node cannot serve.
@@ -134,7 +133,6 @@ impl RespNode {
         let first_client_id = if has_other_nodes { rand::random_range(1..1 << 48) } else { 1 };
 
         Self {
-            transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(shares.messages.clone(), service.is_replicated())),
             tracker: Arc::new(Tracker::new(service.clone(), &shares)),
             outage: OutageMonitor::default(),

@@ -12,7 +12,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Audience, Budget, Service};
+use kvstore_service::{Budget, Service};
+use kvstore_structures::Audience;
 use kvstore_types::{
     DecodeError,
     encoding::{Reader as _, Writer as _},

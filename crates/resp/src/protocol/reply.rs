@@ -1,7 +1,7 @@
 //! Reply values and their RESP2 and RESP3 encodings. This module does no I/O.
 
 use bytes::Bytes;
-use kvstore_service::format_double;
+use kvstore_structures::format_double;
 
 use super::numbers::integer;
 

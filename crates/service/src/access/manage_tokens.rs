@@ -9,8 +9,8 @@ use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Project
 use tokio::{sync::MutexGuard, time::timeout};
 
 use crate::{
-    Service, Session, TokenRecord, TokenSpec, limits::TOKENS_MAX, service::BatchWriteOutcome,
-    tokens::access_document::AccessDocument,
+    Service, Session, TokenRecord, TokenSpec, limits::TOKENS_MAX,
+    scheduler::writes::BatchWriteOutcome, tokens::access_document::AccessDocument,
 };
 
 /// How long a request waits for other requests that list or change tokens.
@@ -141,7 +141,7 @@ impl Session<'_> {
 
             // The lock keeps a concurrent reload from overwriting the cache with older tokens.
             let _guard = self.token_cache().update_lock.lock().await;
-            if let BatchWriteOutcome::Applied(_) = self.write(&batch, class).await? {
+            if let BatchWriteOutcome::Applied(_) = self.scheduler.write(&batch, class).await? {
                 self.token_cache().update(&document, self.now());
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! Authentication and authorization: tokens, permissions and signed URLs.
+//! The operations on [tokens](crate::tokens) and signed URLs.
 
 pub(crate) mod caller_cache;
 mod manage_tokens;

@@ -1,4 +1,4 @@
-//! Operations on the whole store: backups, compaction and space usage.
+//! Operations on the whole store: health, backups, compaction and space usage.
 
 mod archive;
 pub(crate) mod backup;

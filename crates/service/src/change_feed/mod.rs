@@ -1,3 +1,3 @@
-//! The change feed for clients, and the published messages that it carries.
+//! The change feed for clients.
 
 pub(crate) mod changes;

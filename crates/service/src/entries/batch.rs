@@ -8,7 +8,7 @@ use kvstore_types::{
     PatchError, Revision, Value, WriteBatch,
 };
 
-use crate::{Session, limits::AUDITED_DELETES_MIN, service::BatchWriteOutcome};
+use crate::{Session, limits::AUDITED_DELETES_MIN, scheduler::writes::BatchWriteOutcome};
 
 /// The parts of a batch request that only imports and `kvstore undo` use.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use kvstore_storage::{ReservedRead, SpaceClass, long_work};
 use kvstore_structures::{DeletionAudit, PageSource, Permission, ServiceError, read_page_from};
 use kvstore_types::{Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch};
 
-use crate::{Session, service::BatchWriteOutcome};
+use crate::{Session, scheduler::writes::BatchWriteOutcome};
 
 /// The result of deleting one batch of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Session<'_> {
         }
 
         let batch = Arc::new(batch);
-        match self.write(&batch, SpaceClass::Removal).await {
+        match self.scheduler.write(&batch, SpaceClass::Removal).await {
             Ok(BatchWriteOutcome::Applied(applied)) => Ok(audit.log_commit(&batch, &applied)),
             Ok(_) => Ok(0),
             Err(error) => {

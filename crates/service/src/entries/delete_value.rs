@@ -8,7 +8,7 @@ use kvstore_types::{
     Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch,
 };
 
-use crate::{Session, service::BatchWriteOutcome};
+use crate::{Session, scheduler::writes::BatchWriteOutcome};
 
 /// A request to delete one key.
 #[derive(Debug, Clone)]

@@ -45,7 +45,8 @@ impl Session<'_> {
     /// Returns `false` without writing anything if the puts need a transaction. That is the case if
     /// a key is locked, because bypassing the lock could starve its holder. It is also the case if
     /// a put must be rejected individually, or if a key under `pubsub:` must be stored without
-    /// publishing it, or if separate commands would form a batch that spans shards. For `is_divisible`, see [`crate::TransactionSpec::is_divisible`].
+    /// publishing it, or if separate commands would form a batch that spans shards. For
+    /// `is_divisible`, see [`crate::TransactionSpec::is_divisible`].
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -56,7 +57,7 @@ impl Session<'_> {
         is_divisible: bool,
     ) -> Result<bool, ServiceError> {
         if !items.iter().all(|item| self.is_plain_put(item))
-            || self.transactions.locks.is_any_held(items.iter().map(|item| &item.key))
+            || self.scheduler.is_any_locked(items.iter().map(|item| &item.key))
         {
             return Ok(false);
         }
@@ -68,7 +69,7 @@ impl Session<'_> {
         }
 
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
-        self.write_ignoring_locks(&Arc::new(batch), claim).await?;
+        self.scheduler.write_ignoring_locks(&Arc::new(batch), claim).await?;
         Ok(true)
     }
 

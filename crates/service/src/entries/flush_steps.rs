@@ -20,13 +20,12 @@ use kvstore_types::{
 };
 
 use crate::{
-    DeletedRange, Service, Session,
+    DeletedRange, Session,
     scheduler::{
-        manager::TransactionManager,
         spec::{ReadRequirement, TransactionSpec},
         transaction::SchedulingMode,
+        writes::BatchWriteOutcome,
     },
-    service::BatchWriteOutcome,
 };
 
 /// The moment at which a flush began.
@@ -122,7 +121,7 @@ impl Session<'_> {
             };
 
             let batch = Arc::new(batch);
-            let outcome = self.write(&batch, SpaceClass::Removal).await;
+            let outcome = self.scheduler.write(&batch, SpaceClass::Removal).await;
             match outcome.inspect_err(|_| audit.log_without_keys())? {
                 BatchWriteOutcome::Applied(commit) => deleted += audit.log_commit(&batch, &commit),
                 BatchWriteOutcome::ConditionFailed(failed) => {
@@ -150,8 +149,7 @@ impl Session<'_> {
 
         let keys = keys.to_vec();
         let audit = audit.clone();
-        let manager = TransactionManager::new(Service::clone(self));
-        let deleting = manager.run(spec, SchedulingMode::Trial, move |view| {
+        let deleting = self.scheduler.run(spec, SchedulingMode::Trial, move |view| {
             delete_covered(view, &keys, start, audit.clone())
         });
         Ok(deleting.await?.ok_or(RejectionReason::Contention)??)

@@ -9,7 +9,7 @@ use kvstore_types::{
     Patch, PatchError, RequestHash, WriteBatch,
 };
 
-use crate::{Session, entries::put_value::StoredItem, service::BatchWriteOutcome};
+use crate::{Session, entries::put_value::StoredItem, scheduler::writes::BatchWriteOutcome};
 
 /// A request to patch one key.
 #[derive(Debug, Clone)]

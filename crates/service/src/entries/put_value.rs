@@ -8,7 +8,7 @@ use kvstore_types::{
     WriteBatch,
 };
 
-use crate::{Session, service::BatchWriteOutcome};
+use crate::{Session, scheduler::writes::BatchWriteOutcome};
 
 /// A request to store one value.
 #[derive(Debug, Clone)]

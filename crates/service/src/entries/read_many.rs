@@ -1,6 +1,6 @@
 //! Reads multiple keys from one consistent snapshot.
 //!
-//! If an entry is the [head](crate::collections) of a hash, a read replaces it with the whole hash
+//! If an entry is the [head](kvstore_structures::CollectionHead) of a hash, a read replaces it with the whole hash
 //! as a JSON object.
 
 use kvstore_storage::{Reservation, ReservedRead, StoreError};

@@ -1,4 +1,4 @@
-//! What operators observe: health, the slow log and the audit lines of commits.
+//! The records that operators observe: the slow log, and the state of backups and of other nodes.
 
 pub(crate) mod backup_tracker;
 pub(crate) mod limit_log;

@@ -65,7 +65,7 @@ impl Service {
     pub(crate) async fn run_name_collector(&self) {
         let mut rounds = IdleRounds::default();
         loop {
-            sleep(self.views.collections.collect_every).await;
+            sleep(self.scheduler.views.collections.collect_every).await;
             let result = rounds.run_if_needed(self, self.collect_names()).await;
             job_health::record("delete the long names of deleted keys", &result);
         }
@@ -73,7 +73,7 @@ impl Service {
 
     /// Returns the time for which a record outlives its key at least.
     pub(crate) fn name_grace_seconds(&self) -> u64 {
-        NAME_GRACE_SECONDS_MIN.max(2 * self.views.collections.collect_every.as_secs())
+        NAME_GRACE_SECONDS_MIN.max(2 * self.scheduler.views.collections.collect_every.as_secs())
     }
 
     /// Runs one round. An error in one record does not keep the others from being collected.
@@ -159,7 +159,7 @@ impl Service {
         let batch = WriteBatch::new(vec![update, guard], None)
             .map_err(|_| ServiceError::unexpected_outcome())?;
 
-        self.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal.into()).await?;
+        self.scheduler.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal.into()).await?;
         Ok(true)
     }
 }

@@ -35,7 +35,7 @@ pub(super) trait LockRequest {
 
 /// The locks that transactions hold or wait for. The queue's length is bounded only by admission
 /// control.
-pub(crate) struct KeyLocks<J> {
+pub(super) struct KeyLocks<J> {
     table: Mutex<LockTable<J>>,
     /// Lets plain writes skip the mutex while no transaction is running.
     is_in_use: AtomicBool,
@@ -148,7 +148,7 @@ impl<J: LockRequest> KeyLocks<J> {
 
     /// Returns whether a transaction holds any of these keys. This is only a hint for plain writes,
     /// because correctness depends on the commit's conditions.
-    pub(crate) fn is_any_held<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
+    pub(super) fn is_any_held<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
         if !self.is_in_use.load(Ordering::Relaxed) {
             return false;
         }

@@ -3,17 +3,15 @@
 //! The leader queues the request like a transaction, and then lets only that follower's batches write
 //! the keys. A turn only provides fairness, so the locks can simply time out if the follower fails.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
-use kvstore_storage::{ForwardTopic, ForwardedRequest, LockMessage, limits::LENDING_TIME};
+use kvstore_storage::{ForwardedRequest, LockMessage, limits::LENDING_TIME};
 use kvstore_types::{Key, WriteBatch};
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
-use super::{manager::TransactionManager, transaction::LockGuard};
-use crate::Service;
+use super::{Scheduler, transaction::LockGuard};
 
 /// The locks that followers hold on this node, by the IDs of their requests.
 #[derive(Default)]
@@ -55,14 +53,9 @@ impl LentLocks {
     }
 }
 
-impl Service {
-    /// Lends locks to followers until `shutdown` is canceled.
-    pub(crate) async fn lend_locks(&self, shutdown: &CancellationToken) {
-        let respond = |request| self.clone().respond_about_locks(request);
-        self.serve_forwarded(ForwardTopic::KeyLocks, shutdown, respond).await;
-    }
-
-    async fn respond_about_locks(self, request: ForwardedRequest) {
+impl Scheduler {
+    /// Handles a follower's request for locks, or for their release.
+    pub(crate) async fn respond_about_locks(self: Arc<Self>, request: ForwardedRequest) {
         let ForwardedRequest { body, id: origin, response, .. } = request;
         let (Ok(message), Some(origin)) = (serde_json::from_slice(&body), origin) else {
             let _ = response.send(None);
@@ -73,31 +66,30 @@ impl Service {
             LockMessage::Lock { id, keys } => self.lend(id, &keys, origin.sender, response).await,
             LockMessage::Unlock { id } => {
                 let _ = response.send(None);
-                self.transactions.lent.take_back(id);
+                self.state.lent.take_back(id);
             }
         }
     }
 
     /// Locks the keys for the follower `sender`, and takes them back after [`LENDING_TIME`].
     async fn lend(
-        &self,
+        self: &Arc<Self>,
         id: u64,
         keys: &[String],
         sender: u64,
         response: oneshot::Sender<Option<Bytes>>,
     ) {
         let keys: HashSet<Key> = keys.iter().filter_map(|key| Key::new(key).ok()).collect();
-        let manager = TransactionManager::new(self.clone());
-        let Ok(guard) = manager.lock_keys(keys.iter().cloned()).await else {
+        let Ok(guard) = self.lock_keys(keys.iter().cloned()).await else {
             let _ = response.send(None);
             return;
         };
-        self.transactions.lent.lend(id, Loan { sender, keys, _guard: guard });
+        self.state.lent.lend(id, Loan { sender, keys, _guard: guard });
 
         let is_follower_waiting = response.send(Some(Bytes::new())).is_ok();
         if is_follower_waiting {
             tokio::time::sleep(LENDING_TIME).await;
         }
-        self.transactions.lent.take_back(id);
+        self.state.lent.take_back(id);
     }
 }

@@ -1,4 +1,4 @@
-//! The entry points that run a closure as a transaction, for a client or for the service itself.
+//! Defines `Scheduler`, which accepts the transactions of a node and starts their groups.
 //!
 //! Transactions that arrive at the same time start together. No timer is involved: they start as
 //! soon as their async worker has no other ready task, so a single client does not wait.
@@ -6,95 +6,46 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvstore_storage::RejectionReason;
-use kvstore_structures::{Caller, Permission, ServiceError, TransactionView, ViewError};
-use kvstore_types::{Key, limits::TRANSACTION_KEYS_MAX};
+use kvstore_structures::{Caller, ServiceError, TransactionView, ViewError, ViewSource};
+use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
     group::{TransactionGroup, combine_arrivals, watch_lock_queue},
     key_locks::{LockOutcome, LockRequest as _},
     spec::TransactionSpec,
+    state::TransactionState,
     transaction::{
         BoxedTransaction, GroupKind, LockGuard, SchedulingMode, Transaction, TransactionEnd,
         TransactionWork,
     },
 };
-use crate::{Service, Session};
+use crate::admission::low_space::LowSpacePolicy;
 
 /// The result of a transaction's closure, or `None` if every attempt conflicted.
 type TransactionResult<T> = Result<Option<T>, ViewError>;
 
-impl Session<'_> {
-    /// Runs a closure as a transaction, retries it after each conflict, and returns when its writes
-    /// are durable. If the closure fails, its writes are rolled back. Returns `None` if the retries
-    /// are exhausted, in which case nothing was applied.
-    ///
-    /// # Errors
-    /// Fails if the transaction has too many keys or times out, or if the store fails.
-    #[inline(always)]
-    pub fn transact<T: Send + 'static, E: Send + 'static>(
-        &self,
-        manager: &TransactionManager,
-        mut spec: TransactionSpec,
-        closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
-    ) -> impl Future<Output = Result<Option<Result<T, E>>, ViewError>> {
-        assert!(
-            std::ptr::eq(self.caller, &*spec.caller),
-            "the transaction must belong to the session's caller"
-        );
-
-        let fits = spec.keys.len() <= TRANSACTION_KEYS_MAX;
-
-        // A caller must not be able to lock or prefetch keys that it cannot access.
-        spec.keys.retain(|(key, _)| {
-            self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
-        });
-
-        let mode = if spec.may_block { SchedulingMode::Trial } else { SchedulingMode::Quick };
-        // The transaction is submitted before the returned future is polled.
-        let submitted = if fits { Some(manager.run(spec, mode, closure)) } else { None };
-        async move {
-            let submitted = submitted.ok_or(ViewError::TooManyKeys)?;
-            submitted.await
-        }
-    }
-}
-
-impl Service {
-    /// Runs the service's own transaction on one key.
-    pub(crate) async fn transact_on_key<T: Send + 'static>(
-        &self,
-        caller: Arc<Caller>,
-        key: Key,
-        steps: usize,
-        closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
-    ) -> Result<T, ServiceError> {
-        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
-        let manager = TransactionManager::new(self.clone());
-        let Some(result) = manager.run(spec, SchedulingMode::Trial, closure).await? else {
-            return Err(RejectionReason::Contention.into());
-        };
-        Ok(result?)
-    }
-}
-
-/// Runs all transactions of a node. Cloning it is cheap.
 #[derive(Clone)]
-pub struct TransactionManager {
-    service: Arc<Service>,
+pub(crate) struct Scheduler {
+    pub(crate) views: ViewSource,
+    /// This is separate because a cluster node's store holds it as its write gate.
+    pub(crate) state: Arc<TransactionState>,
+    pub(super) low_space: Arc<LowSpacePolicy>,
 }
 
-impl TransactionManager {
-    /// Creates a transaction manager. All managers of a service share its locks and threads.
-    #[must_use]
-    pub fn new(service: Service) -> Self {
-        Self { service: Arc::new(service) }
+impl Scheduler {
+    pub(crate) fn new(views: ViewSource) -> Self {
+        let state = Arc::<TransactionState>::default();
+        if let Some(cluster) = views.store.cluster() {
+            cluster.set_write_gate(state.clone());
+        }
+        Self { views, state, low_space: Arc::default() }
     }
 
     /// Submits a closure at once, and returns a future for its result.
     #[inline(always)]
     pub(crate) fn run<T: Send + 'static, E: Send + 'static>(
-        &self,
+        self: &Arc<Self>,
         spec: TransactionSpec,
         mode: SchedulingMode,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
@@ -114,7 +65,7 @@ impl TransactionManager {
     /// Keeps this node's transactions from using some keys. A conditional write of a busy key would
     /// otherwise always lose against them.
     pub(crate) async fn lock_keys(
-        &self,
+        self: &Arc<Self>,
         keys: impl Iterator<Item = Key>,
     ) -> Result<LockGuard, ServiceError> {
         let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), keys);
@@ -130,44 +81,48 @@ impl TransactionManager {
         guard.await.map_err(|_| RejectionReason::WriteQueueTimeout.into())
     }
 
+    pub(crate) fn is_any_locked<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> bool {
+        self.state.locks.is_any_held(keys)
+    }
+
     fn new_transaction<W>(
         &self,
         spec: TransactionSpec,
         mode: SchedulingMode,
         work: W,
     ) -> Box<Transaction<W>> {
-        Transaction::new(self.service.transactions.locks.next_id(), spec, mode, work)
+        Transaction::new(self.state.locks.next_id(), spec, mode, work)
     }
 
     /// Starts a transaction, or queues it if another transaction holds one of its keys.
-    fn submit(&self, transaction: BoxedTransaction) {
-        match self.service.transactions.locks.lock(transaction) {
+    fn submit(self: &Arc<Self>, transaction: BoxedTransaction) {
+        match self.state.locks.lock(transaction) {
             LockOutcome::Acquired(transaction) if transaction.mode() == SchedulingMode::Alone => {
-                TransactionGroup::new(&self.service, vec![transaction], GroupKind::Single).spawn();
+                TransactionGroup::new(self, vec![transaction], GroupKind::Single).spawn();
             }
             LockOutcome::Acquired(transaction) => {
-                let is_first = self.service.transactions.arrivals.add(transaction);
+                let is_first = self.state.arrivals.add(transaction);
                 if is_first {
-                    tokio::spawn(self.clone().start_arrivals());
+                    tokio::spawn(Arc::clone(self).start_arrivals());
                 }
             }
             LockOutcome::Queued => {
                 // The holder of the locks may be waiting for more transactions to share the next
                 // commit.
-                self.service.transactions.returning.record_arrival();
-                watch_lock_queue(&self.service);
+                self.state.returning.record_arrival();
+                watch_lock_queue(self);
             }
         }
     }
 
-    async fn start_arrivals(self) {
+    async fn start_arrivals(self: Arc<Self>) {
         // Tokio resumes this task after the other ready tasks, which may add their transactions
         // first.
         tokio::task::yield_now().await;
 
-        let transactions = self.service.transactions.arrivals.take();
-        combine_arrivals(transactions, &*self.service.store, |transactions| {
-            TransactionGroup::new(&self.service, transactions, GroupKind::Combined).spawn();
+        let transactions = self.state.arrivals.take();
+        combine_arrivals(transactions, &*self.views.store, |transactions| {
+            TransactionGroup::new(&self, transactions, GroupKind::Combined).spawn();
         });
     }
 }

@@ -1,12 +1,13 @@
-//! Optimistic transactions, which Redis commands and the requests on collections use.
+//! Runs optimistic transactions, which Redis commands and the requests on collections use.
 //!
-//! A transaction is a closure on a [view](kvstore_structures::TransactionView), and the keys that it declares. Commands that do not write
-//! run without locks instead ([reads](crate::transactions)), and plain puts of unlocked keys go straight to the store.
+//! A transaction is a closure on a [view](kvstore_structures::TransactionView), and the keys that it
+//! declares. Commands that do not write [run without locks](crate::transactions) instead, and plain puts
+//! of unlocked keys go straight to the store (`writes.rs`).
 //!
 //! An *async worker* is a runtime thread that must not block, and "thread" alone means a blocking
 //! thread. A *read barrier* waits until a cluster node has applied every acknowledged write.
 //!
-//! 1. **Lock.** `TransactionManager` locks the transaction's keys on this node, or lets it wait for
+//! 1. **Lock.** `Scheduler` locks the transaction's keys on this node, or lets it wait for
 //!    them in arrival order (`KeyLocks`).
 //! 2. **Group.** Transactions that leave the lock queue together and share keys form a queued
 //!    [group]. Short ones that are ready at the same time are merged into a combined group.
@@ -14,7 +15,7 @@
 //!    cache miss on a declared key repeats nothing.
 //! 4. **Execute.** The closures run in order, and one that fails or is interrupted is rolled back.
 //!    The `SchedulingMode` of each `Transaction` says whether they need a thread. On a remote
-//!    store, scripts guess their undeclared keys, and one read verifies that (`view/guesses.rs`).
+//!    store, scripts guess their undeclared keys, and one read verifies that (`group/guessing.rs`).
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
 //!    unchanged. Writes outside transactions, including the batches that followers forward, first
 //!    wait for the locks at the write gate (`state.rs`). A conflict therefore needs a write that
@@ -40,13 +41,13 @@
 //! A requeued transaction returns to its old place in the lock queue. The rest of its group commits
 //! first, which is safe because a connection has only one transaction at a time. Separated
 //! transactions keep their locks and their order. A combined group becomes its original groups
-//! (`Split`), and the transactions of a queued group run one after another (`RunInTurn`). A full
-//! disk accepts a batch that only deletes, pops or trims (`low_space/mod.rs`), so in the end only
+//! (`Split`), and the transactions of a queued group run one after another (`RunOneByOne`). A full
+//! disk accepts a batch that only deletes, pops or trims (`admission/low_space/`), so in the end only
 //! the transactions that add data fail.
 //!
 //! If a transaction gives up or fails, its caller chooses a fallback. A write that may have been
 //! applied is never repeated. After a conflict, a group asks the store for a turn on its keys, during
-//! which the writes of other nodes wait (`group/store_lock.rs`). A cluster's leader grants a turn by
+//! which the writes of other nodes wait (`group/turn.rs`). A cluster's leader grants a turn by
 //! lending its locks (`leader_locks.rs`).
 
 mod group;
@@ -59,3 +60,6 @@ pub(crate) mod state;
 pub(crate) mod threads;
 pub(crate) mod transaction;
 pub(crate) mod watched_keys;
+pub(crate) mod writes;
+
+pub(crate) use self::manager::Scheduler;

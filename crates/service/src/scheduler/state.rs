@@ -20,7 +20,7 @@ use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
 
 #[derive(Default)]
 pub(crate) struct TransactionState {
-    pub(crate) locks: KeyLocks<BoxedTransaction>,
+    pub(super) locks: KeyLocks<BoxedTransaction>,
     pub(crate) threads: ThreadPools,
     pub(super) arrivals: Arrivals,
     pub(super) returning: ReturningClients,

@@ -28,7 +28,7 @@ pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
 /// Keeps some keys locked until it is dropped.
 pub(crate) type LockGuard = Box<dyn Send>;
 
-pub(crate) struct Transaction<W: ?Sized> {
+pub(super) struct Transaction<W: ?Sized> {
     id: u64,
     spec: TransactionSpec,
     state: RetryState,
@@ -45,7 +45,7 @@ pub(crate) struct Transaction<W: ?Sized> {
 }
 
 /// A transaction's closure and the channel for returning its result to the session.
-pub(crate) trait TransactionWork: Send {
+pub(super) trait TransactionWork: Send {
     /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
 
@@ -56,7 +56,7 @@ pub(crate) trait TransactionWork: Send {
 }
 
 /// How a transaction has ended.
-pub(crate) enum TransactionEnd {
+pub(super) enum TransactionEnd {
     Committed,
     /// Every attempt conflicted.
     GaveUp,
@@ -149,7 +149,7 @@ enum NextStep {
     Split,
     /// Run with a commit of its own after the earlier transactions of the group. The group keeps
     /// all of its locks until then.
-    RunInTurn,
+    RunOneByOne,
 }
 
 impl<W> Transaction<W> {
@@ -348,7 +348,7 @@ impl Transaction<dyn TransactionWork> {
             NextStep::GiveUp => TransactionEnd::GaveUp,
             NextStep::Fail(error) => TransactionEnd::Failed(error),
             NextStep::Retry => return Some(Continuation::Retry),
-            NextStep::RunInTurn => return Some(Continuation::RunInTurn),
+            NextStep::RunOneByOne => return Some(Continuation::RunOneByOne),
             NextStep::Split => return Some(Continuation::Split),
             NextStep::Requeue(mode) => {
                 self.state.mode = mode;
@@ -364,7 +364,7 @@ impl Transaction<dyn TransactionWork> {
 /// The kinds of [`NextStep`] that the group must carry out, because they lead to another attempt.
 pub(super) enum Continuation {
     Retry,
-    RunInTurn,
+    RunOneByOne,
     Split,
     Requeue,
 }
@@ -418,7 +418,7 @@ fn next_step(outcome: &AttemptOutcome, transaction: RetryState, group: GroupKind
         AttemptOutcome::MissingLocks => NextStep::Requeue(transaction.mode),
         AttemptOutcome::CannotShare => match group {
             GroupKind::Combined => NextStep::Split,
-            GroupKind::Queued | GroupKind::Single => NextStep::RunInTurn,
+            GroupKind::Queued | GroupKind::Single => NextStep::RunOneByOne,
         },
         AttemptOutcome::Overdue => {
             if transaction.conflicts > 0 {
@@ -455,7 +455,7 @@ fn after_group_failure(
         return NextStep::Split;
     }
     if group == GroupKind::Queued && may_succeed_separately {
-        return NextStep::RunInTurn;
+        return NextStep::RunOneByOne;
     }
     NextStep::Fail(error.clone())
 }
@@ -486,10 +486,10 @@ mod tests {
             (NeedsThread, requeue([Thread, Thread, Thread, Alone])),
             (TooSlow, requeue([Thread, Thread, Alone, Alone])),
             (MissingLocks, requeue([Quick, Trial, Thread, Alone])),
-            (CannotShare, ["RunInTurn", "RunInTurn", "Split"]),
+            (CannotShare, ["RunOneByOne", "RunOneByOne", "Split"]),
             (Overdue, [["Fail", "GiveUp", "GiveUp"][transaction.conflicts as usize]; 3]),
         ];
-        let separate = ["Fail", "RunInTurn", "Split"];
+        let separate = ["Fail", "RunOneByOne", "Split"];
         let shared = ["Fail", "Fail", if transaction.has_written { "Fail" } else { "Split" }];
         let mut errors = vec![
             (StoreError::from(RejectionReason::DiskFull), separate),

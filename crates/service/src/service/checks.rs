@@ -1,16 +1,13 @@
-//! Checks the values and TTLs that clients write, and the size of their reads, against the
-//! service's limits. `item` is the index of a batch item, which an error reports.
+//! Checks the values and TTLs that clients write against the service's limits. `item` is the index of
+//! a batch item, which an error reports.
 
 use std::ops::RangeInclusive;
 
-use kvstore_storage::{RejectionReason, StoreError, limits::CLOCK_TOLERANCE_MICROS};
+use kvstore_storage::limits::CLOCK_TOLERANCE_MICROS;
 use kvstore_structures::{ServiceError, check_inline_head};
-use kvstore_types::{CollectionKind, Consistency, Key, Projection, Timestamp, Ttl, Value};
+use kvstore_types::{CollectionKind, Timestamp, Ttl, Value};
 
 use super::Service;
-
-/// The size of the largest chunk in which a value is sent.
-const SENT_CHUNK_BYTES_MAX: u64 = 64 << 10;
 
 impl Service {
     /// Checks a value that a client wants to store. In particular, a client must not be able to
@@ -63,39 +60,5 @@ impl Service {
 
         let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
         (ahead_micros > CLOCK_TOLERANCE_MICROS).then_some(system_time.next()..=store_time)
-    }
-
-    /// Replaces "out of memory" with a permanent error if the values of these keys would not fit
-    /// even on an idle server.
-    pub(crate) async fn classify_read_error(
-        &self,
-        error: ServiceError,
-        keys: &[Key],
-    ) -> ServiceError {
-        if keys.len() < 2 || error.reason() != Some(RejectionReason::MemoryFull) {
-            return error;
-        }
-
-        // Reads may use three quarters of the budget. Compare against only five eighths, because
-        // each value needs some memory in addition to the bytes that are counted below.
-        let limit = self.budget().limit() / 8 * 5;
-        let mut total = 0;
-        let mut largest = 0;
-        for key in keys {
-            let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await
-            else {
-                break;
-            };
-            let length = entry.map_or(0, |entry| entry.header.value_len);
-
-            // A value exists twice while it is being read, and one chunk of up to 64 KiB exists
-            // twice while it is being sent.
-            total += length + length.min(SENT_CHUNK_BYTES_MAX);
-            largest = length.max(largest);
-            if total + largest > limit {
-                return StoreError::TooLarge { limit }.into();
-            }
-        }
-        error
     }
 }

@@ -3,7 +3,6 @@
 
 mod checks;
 pub(crate) mod session;
-mod writes;
 
 use std::{
     sync::{Arc, Mutex, atomic::AtomicI64},
@@ -12,24 +11,22 @@ use std::{
 
 use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
-    SystemClock, TimeLimits,
+    StoreError, SystemClock, TimeLimits,
 };
 use kvstore_structures::{
     Caller, CollectionSettings, Permission, ServiceError, SharedPages, TransactionView, ViewSource,
     register_rejection_metrics,
 };
-use kvstore_types::{Consistency, FailedCondition, FailedPatch, Revision, Timestamp, limits};
+use kvstore_types::{Consistency, Revision, Timestamp, limits};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     OtherNodes, SlowLog, SlowRequest, TokenCache,
-    admission::{
-        backup_limiter::BackupLimiter, load::NodeLoad, low_space::LowSpacePolicy, uploads::Uploads,
-    },
+    admission::{backup_limiter::BackupLimiter, load::NodeLoad, uploads::Uploads},
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     monitoring::backup_tracker::BackupTracker,
-    scheduler::state::TransactionState,
+    scheduler::Scheduler,
 };
 
 /// The configurable limits of the service.
@@ -65,7 +62,7 @@ impl Default for ServiceLimits {
 pub struct Service {
     pub(crate) store: Arc<dyn Store>,
     limits: ServiceLimits,
-    pub(crate) views: ViewSource,
+    pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) load: Arc<NodeLoad>,
     pub(crate) uploads: Arc<Uploads>,
     tokens: Arc<TokenCache>,
@@ -75,11 +72,9 @@ pub struct Service {
     pub(crate) others: OtherNodes,
     pub(crate) watcher_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
-    pub(crate) transactions: Arc<TransactionState>,
     /// The end of the last jump of the clock, in microseconds, if no hash had field TTLs then.
     pub(crate) jump_without_fields: Arc<AtomicI64>,
     slow_log: Arc<SlowLog>,
-    low_space: Arc<LowSpacePolicy>,
     pub(crate) last_compaction: Arc<Mutex<Option<watch::Receiver<CompactionProgress>>>>,
 }
 
@@ -89,10 +84,6 @@ impl Service {
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: ServiceLimits) -> Self {
         register_rejection_metrics();
-        let transactions = Arc::<TransactionState>::default();
-        if let Some(cluster) = store.cluster() {
-            cluster.set_write_gate(transactions.clone());
-        }
 
         let collections = CollectionSettings::default();
         let views = ViewSource {
@@ -109,7 +100,7 @@ impl Service {
         Self {
             store,
             limits,
-            views,
+            scheduler: Arc::new(Scheduler::new(views)),
             tokens: Arc::default(),
             load: Arc::new(NodeLoad::new()),
             uploads: Arc::default(),
@@ -119,10 +110,8 @@ impl Service {
             others: OtherNodes::default(),
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
-            transactions,
             jump_without_fields: Arc::default(),
             slow_log: Arc::default(),
-            low_space: Arc::default(),
             last_compaction: Arc::default(),
         }
     }
@@ -141,9 +130,11 @@ impl Service {
 
     /// Sets the settings of collections.
     #[must_use]
-    pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
-        let shared_pages = Arc::new(SharedPages::new(collections.shared_pages_bytes));
-        Self { views: ViewSource { collections, shared_pages, ..self.views }, ..self }
+    pub fn with_collection_settings(mut self, collections: CollectionSettings) -> Self {
+        let views = &mut Arc::make_mut(&mut self.scheduler).views;
+        views.shared_pages = Arc::new(SharedPages::new(collections.shared_pages_bytes));
+        views.collections = collections;
+        self
     }
 
     /// Sets the duration from which a request is slow.
@@ -178,27 +169,28 @@ impl Service {
 
     /// Sets the clock that determines when tokens and signed URLs expire.
     #[must_use]
-    pub fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
-        Self { views: ViewSource { clock, ..self.views }, ..self }
+    pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        Arc::make_mut(&mut self.scheduler).views.clock = clock;
+        self
     }
 
     /// Returns the time for expiring tokens and signed URLs. It is the system's wall clock,
     /// including corrections, so that all nodes agree.
     pub(crate) fn now(&self) -> Timestamp {
-        self.views.clock.wall()
+        self.scheduler.views.clock.wall()
     }
 
     /// See [`ViewSource::store_clock`].
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
-        self.views.store_clock()
+        self.scheduler.views.store_clock()
     }
 
     /// Creates an empty view with capacity for this number of keys.
     #[must_use]
     #[inline(always)]
     pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
-        TransactionView::new(&self.views, caller, keys)
+        self.scheduler.views.view(caller, keys)
     }
 
     /// Returns the revision up to which this node has applied all changes.
@@ -214,12 +206,27 @@ impl Service {
 
     /// Returns the memory budget for in-flight data.
     #[must_use]
-    pub const fn budget(&self) -> &Budget {
-        &self.views.budget
+    #[inline]
+    pub fn budget(&self) -> &Budget {
+        &self.scheduler.views.budget
     }
 
     pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
         self.budget().reserve(bytes).ok_or_else(|| RejectionReason::MemoryFull.into())
+    }
+
+    /// Rejects the writes whose commit has not started, near the end of a shutdown.
+    pub async fn reject_waiting_writes(&self) {
+        // The waits end while the store's call is still pending, because on a follower that call
+        // also waits for the leader. The store itself closes when it is first polled.
+        let end_waits = async { self.scheduler.state.end_waits() };
+        tokio::join!(self.store.reject_waiting_writes(), end_waits);
+    }
+
+    /// Returns whether the store has a change feed.
+    #[must_use]
+    pub fn has_change_feed(&self) -> bool {
+        !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)))
     }
 
     /// Returns this node's token cache.
@@ -246,11 +253,4 @@ impl Service {
     pub fn reports_applied_revision(&self) -> bool {
         self.store.capabilities().store_wide_order
     }
-}
-
-pub(crate) enum BatchWriteOutcome {
-    Applied(kvstore_types::Applied),
-    Unchanged,
-    ConditionFailed(Vec<FailedCondition>),
-    PatchConflict(Vec<FailedPatch>),
 }

@@ -12,8 +12,8 @@ use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::test_store::{SteppedStore, SteppedWrite, StoreKind};
 use crate::{
-    Service, ServiceLimits, TransactionManager, TransactionSpec,
-    scheduler::transaction::SchedulingMode,
+    Service, ServiceLimits, TransactionSpec,
+    scheduler::{Scheduler, transaction::SchedulingMode},
 };
 
 type TransactionHandle = JoinHandle<Option<usize>>;
@@ -21,7 +21,7 @@ type TransactionHandle = JoinHandle<Option<usize>>;
 struct BusyFixture {
     store: Arc<SteppedStore>,
     writes: mpsc::UnboundedReceiver<SteppedWrite>,
-    transactions: TransactionManager,
+    transactions: Arc<Scheduler>,
 }
 
 fn key(name: &str) -> Key {
@@ -76,7 +76,7 @@ async fn results(transactions: impl IntoIterator<Item = TransactionHandle>) -> V
 impl BusyFixture {
     fn new(kind: StoreKind) -> Self {
         let (store, writes) = SteppedStore::new(kind);
-        Self { transactions: TransactionManager::new(service(store.clone())), store, writes }
+        Self { transactions: service(store.clone()).scheduler, store, writes }
     }
 
     /// Submits a transaction, and returns once it is queued. It declares all the keys and uses the
@@ -297,7 +297,7 @@ async fn transaction_shares_no_batch_that_has_a_larger_size_class() {
         ([100_000, 2_000_000], 1),
     ] {
         let (store, mut writes) = SteppedStore::new(StoreKind::Remote);
-        let transactions = TransactionManager::new(service(store));
+        let transactions = service(store).scheduler;
         for (name, bytes) in ["a", "b"].into_iter().zip(sizes) {
             let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), [key(name)]);
             drop(transactions.run(spec, SchedulingMode::Quick, move |view| {

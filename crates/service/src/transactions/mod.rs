@@ -13,6 +13,7 @@ mod shared_page_tests;
 mod test_store;
 #[cfg(test)]
 mod tests;
+mod transact;
 mod watches;
 
 pub use self::{

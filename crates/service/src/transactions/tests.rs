@@ -15,13 +15,13 @@ use kvstore_types::{
 };
 
 use crate::{
-    ReadRequirement, ResourceDemand, Service, ServiceLimits, TransactionManager, TransactionSpec,
-    scheduler::transaction::SchedulingMode,
+    ReadRequirement, ResourceDemand, Service, ServiceLimits, TransactionSpec,
+    scheduler::{Scheduler, transaction::SchedulingMode},
 };
 
 struct TransactionFixture {
     service: Service,
-    transactions: TransactionManager,
+    transactions: Arc<Scheduler>,
 }
 
 fn key(name: &str) -> Key {
@@ -58,7 +58,7 @@ impl TransactionFixture {
             Budget::default(),
             ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() },
         );
-        Self { transactions: TransactionManager::new(service.clone()), service }
+        Self { transactions: Arc::clone(&service.scheduler), service }
     }
 
     /// Runs a transaction that declares the key `name`.
@@ -75,7 +75,7 @@ impl TransactionFixture {
             retries: 3,
             ..TransactionSpec::new(Arc::clone(caller), [key(name)])
         };
-        session.transact(&self.transactions, spec, body).await.unwrap()
+        session.transact(spec, body).await.unwrap()
     }
 
     async fn append(&self, name: &'static str) -> usize {
@@ -206,7 +206,7 @@ async fn snapshot_begins_only_when_its_thread_is_free() {
     let config = kvstore_embedded::EmbeddedConfig::new(directory.path());
     let store = kvstore_embedded::open_embedded(&config, Arc::new(SystemClock::default())).unwrap();
     let fixture = TransactionFixture::on(store);
-    let pool = &fixture.service.transactions.threads.part_reads;
+    let pool = &fixture.service.scheduler.state.threads.part_reads;
     let mut threads = Vec::new();
     while let Ok(thread) = pool.acquire(tokio::time::Instant::now()).await {
         threads.push(thread);

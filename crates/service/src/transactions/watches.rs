@@ -74,7 +74,7 @@ impl Session<'_> {
         let watch = watch.get_or_insert_with(|| {
             MissingKeyWatch(Arc::new(Mutex::new(WatchState {
                 store: Arc::clone(&self.store),
-                watched: Arc::clone(&self.transactions.watches),
+                watched: Arc::clone(&self.scheduler.state.watches),
                 write_counts: Vec::new(),
                 feed_gaps: None,
                 last_writes: None,

@@ -68,6 +68,7 @@ impl Channel {
     }
 
     /// Returns the channel to which a write to `key` would publish, if any.
+    #[inline]
     pub fn from_key(key: &Key) -> Option<Self> {
         let (name, _) = key.as_str().strip_prefix(PREFIX)?.rsplit_once(':')?;
         Self::with_stored_name(name)

@@ -11,6 +11,7 @@ pub(super) const SILENCE_MARKER: &str = "pubsub:\u{fdd0}";
 pub(super) const LISTING_MARKER_TEXT: &str = "pubsub:listing\u{fdd0}";
 
 /// Returns whether `key` belongs to a message, a long name or a marker.
+#[inline]
 pub fn is_reserved(key: &str) -> bool {
     key.starts_with(PREFIX) && key.ends_with(RESERVED_SUFFIX)
 }

@@ -122,10 +122,8 @@ pub struct PendingCommit {
 }
 
 impl TransactionView {
-    /// Creates an empty view with capacity for this number of keys.
-    #[must_use]
     #[inline(always)]
-    pub fn new(source: &ViewSource, caller: &Arc<Caller>, keys: usize) -> Self {
+    fn new(source: &ViewSource, caller: &Arc<Caller>, keys: usize) -> Self {
         Self {
             slots: Slots::with_capacity(keys),
             reader: StoreReader::new(Arc::clone(&source.store)),

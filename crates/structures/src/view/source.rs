@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kvstore_storage::{Budget, Clock, Store, TimeLimits};
-use kvstore_types::Timestamp;
+use kvstore_types::{Key, Timestamp, limits::READ_KEYS_MAX};
 
 use super::page_cache::shared_pages::SharedPages;
-use crate::CollectionSettings;
+use crate::{Caller, CollectionSettings, ServiceError, TransactionView};
 
 /// The store that views read, and the memory and the limits with which they work.
 #[derive(Clone)]
@@ -24,6 +24,35 @@ pub struct ViewSource {
 }
 
 impl ViewSource {
+    /// Creates an empty view with capacity for this number of keys.
+    #[must_use]
+    #[inline(always)]
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        TransactionView::new(self, caller, keys)
+    }
+
+    /// Creates a view that reads from a snapshot, if the store provides one. Acquire a thread
+    /// first, because a database ends a snapshot that is idle while it waits for a thread.
+    pub async fn snapshot_view(
+        &self,
+        caller: &Arc<Caller>,
+        keys: &[Key],
+    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
+        let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
+        let mut view = Box::new(self.view(caller, keys.len()));
+
+        for keys in keys.chunks(READ_KEYS_MAX) {
+            match snapshot.read_many(keys).await.map_err(ServiceError::from) {
+                // These keys are read one at a time when they are used.
+                Err(error) if error.is_too_large_to_read() => {}
+                entries => view.insert_all(keys, entries?),
+            }
+        }
+
+        view.use_snapshot(snapshot);
+        Ok(Some(view))
+    }
+
     /// Returns the store clock, which determines when entries expire. If the store clock has not
     /// been read yet, returns this node's wall clock instead.
     #[must_use]

@@ -21,12 +21,9 @@ use syn::{
 };
 
 /// The cycles that only a change of design would remove. Do not add to this list.
-const KNOWN_CYCLES: [&str; 3] = [
+const KNOWN_CYCLES: [&str; 2] = [
     // The committer freezes the store clock, and the sweeper submits its deletions to the committer.
     "embedded: commit, expiry",
-    // `Service` and `Session` hold the state of these folders, which in turn implement their methods.
-    "service: access, administration, admission, change_feed, collections, entries, monitoring, \
-     redis, service, transactions",
     // The tests of each kind reuse the loads and the deployments of the others.
     "torture: cluster, model, queues",
 ];

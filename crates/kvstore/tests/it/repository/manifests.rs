@@ -36,6 +36,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kvstore-embedded",
             "kvstore-service",
             "kvstore-storage",
+            "kvstore-structures",
             "kvstore-transfer",
             "kvstore-types",
         ],

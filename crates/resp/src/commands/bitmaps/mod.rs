@@ -7,7 +7,7 @@ pub(super) mod bitfield;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 
 use super::strings::values::{position_of_index, read_string};
 use crate::{

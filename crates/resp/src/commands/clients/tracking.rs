@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::{CommitRevisions, Permission};
+use kvstore_service::Permission;
+use kvstore_structures::CommitRevisions;
 
 use crate::{
     error::{CommandError, SYNTAX, display_bytes},

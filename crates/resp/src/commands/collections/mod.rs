@@ -16,7 +16,7 @@ pub(super) mod scan;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, MemberUse};
+use kvstore_structures::{Collection, Element, MemberUse};
 use kvstore_types::CollectionKind;
 
 use self::ranks::{Direction, take};

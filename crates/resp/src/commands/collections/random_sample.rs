@@ -1,7 +1,7 @@
 //! Chooses random elements for `SRANDMEMBER`, `ZRANDMEMBER` and `HRANDFIELD`.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 
 use crate::{
     commands::options::counts::parse_signed,

@@ -4,7 +4,7 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 use kvstore_types::limits::INLINE_VALUE_BYTES_MAX;
 
 use super::ranks::Direction;

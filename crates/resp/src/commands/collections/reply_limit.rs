@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 
 use super::{multi_pop::PopMode, range_replies::replies_while, ranks::Direction};
 use crate::{

@@ -1,7 +1,7 @@
 //! Implements `SSCAN` and `ZSCAN`.
 
 use bytes::Bytes;
-use kvstore_service::{Element, format_double};
+use kvstore_structures::{Element, format_double};
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::open;

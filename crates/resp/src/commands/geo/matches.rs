@@ -2,7 +2,7 @@
 //! and the count. Their memory is [charged](CommandContext::charge) to the reply budget.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, score_key};
+use kvstore_structures::{Collection, Element, score_key};
 
 use super::search_options::{DistanceOrder, SearchOptions, SearchRequest};
 use crate::{

@@ -1,7 +1,7 @@
 //! Parses the coordinates, lengths and units of the geo commands, and formats them for replies.
 
 use bytes::Bytes;
-use kvstore_service::parse_score;
+use kvstore_structures::parse_score;
 
 use crate::{
     data::geo::{area::Shape, position::Position},

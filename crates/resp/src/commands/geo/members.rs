@@ -1,7 +1,7 @@
 //! The geo commands that name their members: `GEOADD`, `GEOPOS`, `GEOHASH` and `GEODIST`.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, MemberUse};
+use kvstore_structures::{Collection, MemberUse};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::measures::{Unit, parse_position, position_reply};

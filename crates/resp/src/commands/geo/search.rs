@@ -2,7 +2,7 @@
 //! an area.
 
 use bytes::Bytes;
-use kvstore_service::{Element, score_key};
+use kvstore_structures::{Element, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{

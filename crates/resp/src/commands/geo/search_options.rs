@@ -4,7 +4,7 @@
 //! missing member before an error in a later argument.
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 
 use super::{
     measures::{Unit, parse_box, parse_circle, parse_position},

@@ -2,7 +2,8 @@
 //! may write. `execution/removals/flush_task.rs` runs a flush outside a block or script.
 
 use bytes::Bytes;
-use kvstore_service::{Caller, DeletionAudit, ViewError};
+use kvstore_service::{Caller, DeletionAudit};
+use kvstore_structures::ViewError;
 use kvstore_types::{KeyRange, Projection, limits::PAGE_ENTRIES_MAX};
 
 use crate::{

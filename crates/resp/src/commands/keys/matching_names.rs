@@ -5,7 +5,7 @@
 //! then calls `add_long_names` for the keys that had to wait, and finally `into_reply`.
 
 use bytes::Bytes;
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 use kvstore_types::{CollectionKind, Key, redis_names::is_shortened};
 
 use crate::{

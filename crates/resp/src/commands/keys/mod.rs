@@ -11,7 +11,8 @@ pub(super) mod ttls;
 mod type_filter;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Permission, TransactionView};
+use kvstore_service::Permission;
+use kvstore_structures::{Collection, TransactionView};
 use kvstore_types::{Key, Projection};
 
 use super::value_types::read_type;

@@ -1,6 +1,6 @@
 //! Reads a listing of keys page by page, inside a transaction.
 
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
 use crate::{data::listing::KeyListing, error::CommandError, handler::command::CommandContext};

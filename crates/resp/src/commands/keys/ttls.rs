@@ -1,7 +1,7 @@
 //! `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
-use kvstore_service::KeyExpiry;
+use kvstore_structures::KeyExpiry;
 use kvstore_types::{Edit, Expiry, Projection, Ttl};
 
 use crate::{

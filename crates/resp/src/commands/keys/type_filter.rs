@@ -3,7 +3,7 @@
 //! The media type decides the type of every entry except JSON, which is a hash if it is an object.
 //! Values are therefore read only for JSON entries whose names match the pattern.
 
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 use kvstore_types::Key;
 
 use super::matching_names::MatchingNames;

@@ -7,7 +7,7 @@ pub(super) mod pops;
 pub(super) mod search;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 use kvstore_types::CollectionKind::List;
 
 use super::collections::{

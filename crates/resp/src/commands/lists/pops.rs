@@ -2,7 +2,7 @@
 //! command makes one attempt, which its connection repeats.
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 use kvstore_types::CollectionKind::List;
 
 use super::{ListEnd, push_to};

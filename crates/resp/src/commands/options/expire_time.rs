@@ -1,7 +1,7 @@
 //! Converts the time arguments of commands, such as `EX 10` or `PXAT 1700000000000`, to the TTLs of
 //! keys and the deadlines of hash fields.
 
-use kvstore_service::FieldDeadline;
+use kvstore_structures::FieldDeadline;
 use kvstore_types::{Key, Timestamp, Ttl};
 
 use crate::{

@@ -14,7 +14,7 @@ pub(crate) fn wait(kind: CollectionKind, timeout: Option<&Bytes>) -> Option<Bloc
 
 /// Parses a timeout in seconds. Returns `None` for 0, which means no timeout.
 pub(crate) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
-    let seconds = kvstore_service::parse_score(argument)
+    let seconds = kvstore_structures::parse_score(argument)
         .ok_or(CommandError::text("ERR timeout is not a float or out of range"))?;
     timeout_from_millis((seconds * 1_000.0).ceil() as i64)
 }

@@ -1,7 +1,7 @@
 //! Implements `MEMORY USAGE`, which monitoring tools send.
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 use kvstore_types::{CollectionKind, Projection};
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, ops::ControlFlow};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 use kvstore_types::CollectionKind::Set;
 
 use crate::{

@@ -4,7 +4,7 @@
 pub(super) mod algebra;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, MemberUse};
+use kvstore_structures::{Collection, MemberUse};
 use kvstore_types::CollectionKind::Set;
 
 use super::{

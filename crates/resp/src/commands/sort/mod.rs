@@ -14,7 +14,8 @@ mod patterns;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, RejectionReason};
+use kvstore_service::RejectionReason;
+use kvstore_structures::{Collection, Element};
 use kvstore_types::{
     CollectionKind::{self, List, Set, SortedSet},
     Projection,

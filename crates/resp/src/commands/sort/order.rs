@@ -7,7 +7,7 @@
 use std::{cmp::Ordering, ops::Range};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, parse_score, score_key};
+use kvstore_structures::{Collection, parse_score, score_key};
 
 use super::patterns::Pattern;
 use crate::{

@@ -5,8 +5,7 @@
 //! other type counts as missing.
 
 use bytes::Bytes;
-use kvstore_service::Collection;
-use kvstore_structures::{Hash, ViewError};
+use kvstore_structures::{Collection, Hash, ViewError};
 use kvstore_types::{Key, Projection};
 
 use crate::{

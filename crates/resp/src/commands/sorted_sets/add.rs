@@ -1,7 +1,7 @@
 //! Implements `ZADD` and `ZINCRBY`.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};
+use kvstore_structures::{Collection, Element, MemberUse, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::score_of;

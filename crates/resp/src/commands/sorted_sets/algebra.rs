@@ -4,7 +4,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use kvstore_service::{Element, parse_score, score_key};
+use kvstore_structures::{Element, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{

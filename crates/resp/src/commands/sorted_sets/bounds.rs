@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use kvstore_service::{Collection, score_key};
+use kvstore_structures::{Collection, score_key};
 
 use crate::{
     commands::collections::ranks::{

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, num::NonZeroU64, ops::ControlFlow};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, TransactionView, ViewError};
+use kvstore_structures::{Collection, TransactionView, ViewError};
 use kvstore_types::CollectionKind::{Set, SortedSet};
 
 use super::score_of;

@@ -11,7 +11,7 @@ mod range_options;
 pub(super) mod ranges;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, MemberUse};
+use kvstore_structures::{Collection, Element, MemberUse};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{

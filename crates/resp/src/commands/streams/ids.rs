@@ -1,6 +1,6 @@
 //! Parses and formats the IDs of stream entries, and parses the bounds of ranges of IDs.
 
-use kvstore_service::{format_stream_id, parse_stream_id};
+use kvstore_structures::{format_stream_id, parse_stream_id};
 
 use crate::{error::CommandError, protocol::reply::Reply};
 

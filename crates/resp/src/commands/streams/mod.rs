@@ -11,7 +11,7 @@ pub(super) mod ranges;
 pub(crate) mod read_options;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, StreamCounters};
+use kvstore_structures::{Collection, Element, StreamCounters};
 use kvstore_types::CollectionKind::Stream;
 
 use self::{

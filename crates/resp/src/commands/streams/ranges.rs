@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_structures::{Collection, Element};
 use kvstore_types::CollectionKind::Stream;
 
 use super::{

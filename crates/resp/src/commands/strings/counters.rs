@@ -2,8 +2,7 @@
 //! through the HTTP API.
 
 use bytes::Bytes;
-use kvstore_service::TransactionValue;
-use kvstore_structures::json_number;
+use kvstore_structures::{TransactionValue, json_number};
 use kvstore_types::{Edit, Expiry, Key, MediaType};
 use smallvec::SmallVec;
 

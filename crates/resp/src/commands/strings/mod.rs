@@ -9,7 +9,8 @@ pub(super) mod set_options;
 pub(super) mod values;
 
 use bytes::Bytes;
-use kvstore_service::{Permission, TransactionValue};
+use kvstore_service::Permission;
+use kvstore_structures::TransactionValue;
 use kvstore_types::Key;
 
 use self::{

@@ -1,7 +1,7 @@
 //! The commands that read or write part of a string: `GETRANGE`, `APPEND` and `SETRANGE`.
 
 use bytes::Bytes;
-use kvstore_service::TransactionValue;
+use kvstore_structures::TransactionValue;
 use kvstore_types::Key;
 
 use super::{

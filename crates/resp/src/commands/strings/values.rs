@@ -1,6 +1,6 @@
 //! Reads stored values as strings, and helps the commands that edit their bytes.
 
-use kvstore_service::{Collection, TransactionValue};
+use kvstore_structures::{Collection, TransactionValue};
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{

@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Collection, ReadRequirement, Session, ViewError, format_stream_id};
+use kvstore_service::{Caller, ReadRequirement, Session};
+use kvstore_structures::{Collection, ViewError, format_stream_id};
 use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
 
 use crate::{

@@ -8,9 +8,8 @@ mod slice;
 
 use std::sync::Arc;
 
-use kvstore_service::{
-    Caller, InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionView,
-};
+use kvstore_service::{Caller, InlineRead, ReadObstacle, ReadPool, ReadRequirement};
+use kvstore_structures::TransactionView;
 use kvstore_types::Consistency;
 use tokio_util::sync::CancellationToken;
 

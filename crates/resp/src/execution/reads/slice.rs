@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_service::TransactionView;
+use kvstore_structures::TransactionView;
 use kvstore_types::Consistency;
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;

@@ -11,7 +11,8 @@ use std::{
 };
 
 use kvstore_net::DropReason;
-use kvstore_service::{Audience, Channel, ServiceError, Session, Watcher};
+use kvstore_service::{Channel, ServiceError, Session, Watcher};
+use kvstore_structures::Audience;
 use kvstore_types::ChangeEvent;
 
 use super::{Channels, NO_DELIVERY_TASK};

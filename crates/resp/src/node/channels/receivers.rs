@@ -7,7 +7,8 @@ use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_net::DropReason;
-use kvstore_service::{Audience, Channel};
+use kvstore_service::Channel;
+use kvstore_structures::Audience;
 use kvstore_types::Key;
 use parking_lot::MutexGuard;
 

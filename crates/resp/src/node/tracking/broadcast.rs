@@ -139,8 +139,9 @@ fn report_write(client: &mut TrackingClient, changes: &[&NamedChange<'_>]) {
 mod tests {
     use std::{future::poll_fn, pin::pin, sync::Arc};
 
-    use kvstore_service::{Budget, Caller, CommitRevisions, Service, ServiceLimits};
+    use kvstore_service::{Budget, Caller, Service, ServiceLimits};
     use kvstore_storage::SystemClock;
+    use kvstore_structures::CommitRevisions;
 
     use super::*;
     use crate::node::{

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::CommitRevisions;
+use kvstore_structures::CommitRevisions;
 
 use crate::node::client_activity::ClientActivity;
 

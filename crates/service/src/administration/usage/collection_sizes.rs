@@ -1,4 +1,4 @@
-//! Measures the collections among a page of keys. A collection's [head](crate::collections) records
+//! Measures the collections among a page of keys. A collection's [head](kvstore_structures::CollectionHead) records
 //! its length and size, so only the heads, consumer groups and samples of large hashes are read.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Compares all items of a batch with the stored entries, for the policy that applies on a nearly
 //! full disk.
 //!
-//! A change of a paged [collection](crate::collections) writes both its head and some of its parts.
+//! A change of a paged [collection](kvstore_structures::Collection) writes both its head and some of its parts.
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_structures::part_keys::{LIBRARIES_KEY, is_part, is_staged_head};

@@ -1,5 +1,5 @@
 //! Estimates the size and the type of a key's value, for the policy that applies on a nearly full
-//! disk. For a paged [collection](crate::collections), the size comes from its head.
+//! disk. For a paged [collection](kvstore_structures::Collection), the size comes from its head.
 
 use kvstore_structures::CollectionSize;
 use kvstore_types::{CollectionKind, Entry, Item, MediaType};

@@ -1,6 +1,6 @@
 //! Reads the changes from the store's feed that a watcher's client may see.
 //!
-//! Hidden keys are removed, such as the [parts](crate::collections) of collections. A large hash
+//! Hidden keys are removed, such as the [parts](kvstore_structures::part_keys) of collections. A large hash
 //! appears in the feed without its fields, so its JSON object is assembled before the page is
 //! returned.
 

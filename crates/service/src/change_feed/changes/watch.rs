@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::RejectionReason;
 use kvstore_structures::{Caller, Permission, ServiceError, messages};
 use kvstore_types::{ChangesCursor, KeyRange, KnownKeys, Projection, Revision};
 use tokio::sync::OwnedSemaphorePermit;
@@ -88,12 +88,6 @@ impl Service {
     #[must_use]
     pub const fn stopping(&self) -> &CancellationToken {
         &self.stopping
-    }
-
-    /// Returns whether the store has a change feed.
-    #[must_use]
-    pub fn has_change_feed(&self) -> bool {
-        !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)))
     }
 
     /// Checks that the store's change feed is available.

@@ -67,7 +67,7 @@ impl Service {
 
         let mut rounds = IdleRounds::default();
         loop {
-            sleep(self.views.collections.collect_every).await;
+            sleep(self.scheduler.views.collections.collect_every).await;
             let round = self.run_collector_round(COLLECTOR_REST_FACTOR);
             job_health::record(JOB, &rounds.run_if_needed(self, round).await);
         }
@@ -107,7 +107,7 @@ impl Service {
                 break;
             }
             query.after = page.next;
-            sleep(pause.min(self.views.collections.collect_every)).await;
+            sleep(pause.min(self.scheduler.views.collections.collect_every)).await;
         }
 
         round.publish_backlog();

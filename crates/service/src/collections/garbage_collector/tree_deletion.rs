@@ -16,7 +16,7 @@ use metrics::counter;
 use tokio::time::{Instant, sleep};
 
 use super::dead_trees::tree_of;
-use crate::{Service, limits::COLLECTED_PARTS_MAX, service::BatchWriteOutcome};
+use crate::{Service, limits::COLLECTED_PARTS_MAX, scheduler::writes::BatchWriteOutcome};
 
 pub(super) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
 
@@ -83,7 +83,7 @@ impl Service {
         let delete_count = items.iter().filter(|item| item.mutation == Mutation::Delete).count();
         let batch = WriteBatch::new(items, None).map_err(|_| ServiceError::unexpected_outcome())?;
 
-        match self.write(&Arc::new(batch), SpaceClass::Removal).await? {
+        match self.scheduler.write(&Arc::new(batch), SpaceClass::Removal).await? {
             BatchWriteOutcome::Applied(_) => {
                 counter!(DELETED_PARTS).increment(delete_count as u64);
                 Ok(Deletion::Done)

@@ -25,7 +25,7 @@ use crate::{
     Session,
     collections::documents::is_hash_head,
     limits::{DOCUMENT_ATTEMPTS_MAX, EXPIRING_HEAD_BYTES_MIN},
-    service::BatchWriteOutcome,
+    scheduler::writes::BatchWriteOutcome,
 };
 
 /// No entry has this revision.

@@ -7,7 +7,7 @@ use kvstore_storage::ForwardedMerge;
 use kvstore_types::Outcome;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Service, service::BatchWriteOutcome};
+use crate::{Service, scheduler::writes::BatchWriteOutcome};
 
 impl Service {
     /// Handles each merge in a separate task, until `shutdown` is canceled.

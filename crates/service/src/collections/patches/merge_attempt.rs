@@ -16,9 +16,7 @@ use super::{
     merged_batch::{MergedBatch, report_documents, with_items},
     patch_hash::{PatchOutcome, patch_hash},
 };
-use crate::{
-    Service, TransactionManager, collections::documents::is_hash_head, service::BatchWriteOutcome,
-};
+use crate::{Service, collections::documents::is_hash_head, scheduler::writes::BatchWriteOutcome};
 
 pub(super) enum MergeAttempt {
     /// The final outcome for the client, which may be a rejection.
@@ -67,8 +65,7 @@ impl Service {
             PatchTargets::Changed => return Ok(MergeAttempt::Repeat),
         }
 
-        let manager = TransactionManager::new(self.clone());
-        let _locks = manager.lock_keys(failed_keys(batch, &conflicts)).await?;
+        let _locks = self.scheduler.lock_keys(failed_keys(batch, &conflicts)).await?;
         let mut _turn = None;
         if lock_scope == LockScope::AllNodes {
             let keys = Vec::from_iter(failed_keys(batch, &conflicts));
@@ -88,7 +85,7 @@ impl Service {
         }
 
         let merged_batch = Arc::new(with_items(batch, merged.items)?);
-        match self.write_ignoring_locks(&merged_batch, class.into()).await? {
+        match self.scheduler.write_ignoring_locks(&merged_batch, class.into()).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 report_documents(&mut applied, batch, merged.documents);
                 Ok(MergeAttempt::Finished(BatchWriteOutcome::Applied(applied)))

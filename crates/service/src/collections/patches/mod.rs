@@ -23,7 +23,7 @@ use kvstore_types::{
 
 use self::merge_attempt::{LockScope, MergeAttempt};
 use super::documents::is_hash_head;
-use crate::{Service, Session, service::BatchWriteOutcome};
+use crate::{Service, Session, scheduler::writes::BatchWriteOutcome};
 
 impl Session<'_> {
     /// Writes a batch that may contain patches.
@@ -32,7 +32,7 @@ impl Session<'_> {
         batch: &Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        let mut outcome = self.write(batch, class).await?;
+        let mut outcome = self.scheduler.write(batch, class).await?;
         if needs_merge(&outcome) {
             outcome = Box::pin(self.finish_merges(batch, class, outcome)).await?;
         }
@@ -85,7 +85,7 @@ impl Service {
             // attempt therefore also takes a turn on its key. A follower merges by itself only if
             // its leader has declined the merge, as older versions do.
             lock_scope = LockScope::AllNodes;
-            outcome = self.write(batch, class).await?;
+            outcome = self.scheduler.write(batch, class).await?;
         }
         Ok(outcome)
     }

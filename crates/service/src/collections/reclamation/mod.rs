@@ -108,7 +108,8 @@ impl Service {
 
             let started = Instant::now();
             let confirmed = self.store.confirmed_time();
-            let since = progress.begin_round(confirmed, self.views.collections.collect_every);
+            let since =
+                progress.begin_round(confirmed, self.scheduler.views.collections.collect_every);
 
             let reclaimed_before = reclaimed_fields();
             let result = progress.report_delay_during(self.reclaim_fields(since)).await;

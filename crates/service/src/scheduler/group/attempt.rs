@@ -22,14 +22,14 @@ use super::{
     pipeline_reads::read_limited,
 };
 use crate::{
-    admission::low_space::SpaceClaim,
+    admission::{large_reads::classify_read_error, low_space::SpaceClaim},
     scheduler::{
         key_locks::LockRequest,
         spec::ReadRequirement,
         threads::{ThreadPermit, ThreadPool, ThreadPools},
         transaction::{AttemptOutcome, BoxedTransaction, GroupKind, SchedulingMode},
+        writes::BatchWriteOutcome,
     },
-    service::BatchWriteOutcome,
 };
 
 /// Where the next attempt gets its entries.
@@ -77,7 +77,7 @@ impl TransactionGroup {
         let guessing_since = allow_guesses(&mut view, &self.transactions);
 
         let mut changes =
-            match choose_pool(&self.service.transactions.threads, &view, &self.transactions) {
+            match choose_pool(&self.scheduler.state.threads, &view, &self.transactions) {
                 None => execute_all(view, &mut self.transactions),
                 // A combined group joins transactions that share no keys. A transaction must not
                 // wait for a thread that only unrelated transactions need, so the group has to be
@@ -98,7 +98,7 @@ impl TransactionGroup {
         if let Some(run) = changes.guessed_run.take() {
             let started = guessing_since.unwrap_or_else(Instant::now);
             let verification =
-                verify_guesses(&self.service, run, started, &mut self.transactions, &mut memory);
+                verify_guesses(&self.scheduler, run, started, &mut self.transactions, &mut memory);
             if let Some(source) = Box::pin(verification).await {
                 self.source = source;
                 return Ok(AttemptOutcome::Invalidated);
@@ -123,7 +123,7 @@ impl TransactionGroup {
     /// Returns the latest deadline of any transaction, or `None` if all transactions are overdue.
     fn latest_deadline(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        let limits = self.service.limits().time;
+        let limits = self.scheduler.views.time_limits;
         let latest = self
             .transactions
             .iter_mut()
@@ -142,7 +142,7 @@ impl TransactionGroup {
             return Ok(None);
         }
 
-        let pool = &self.service.transactions.threads.blocking;
+        let pool = &self.scheduler.state.threads.blocking;
         Ok(Some(pool.acquire(deadline.into()).await?))
     }
 
@@ -154,7 +154,7 @@ impl TransactionGroup {
             ReadSource::Validation(view) => return Ok(view),
             ReadSource::DiscardedRun(reads) => {
                 let keys = declared_reads(&self.transactions);
-                let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
+                let mut view = Box::new(self.scheduler.views.view(Caller::anonymous(), keys.len()));
                 view.resume(*reads, keys.into_iter().map(|(key, _)| key));
                 return Ok(view);
             }
@@ -162,7 +162,8 @@ impl TransactionGroup {
                 let reads = declared_reads(&self.transactions);
                 let keys: Vec<Key> = reads.iter().map(|(key, _)| (*key).clone()).collect();
                 let snapshot =
-                    Box::pin(self.service.snapshot_view(Caller::anonymous(), &keys)).await?;
+                    Box::pin(self.scheduler.views.snapshot_view(Caller::anonymous(), &keys))
+                        .await?;
                 if let Some(view) = snapshot {
                     return Ok(view);
                 }
@@ -175,23 +176,23 @@ impl TransactionGroup {
 
     /// Reads each key separately. They need no common snapshot, because the commit validates them.
     async fn read_from_store(&mut self) -> Result<Box<TransactionView>, ServiceError> {
-        let service = &self.service;
+        let scheduler = &self.scheduler;
         let keys = declared_reads(&self.transactions);
 
         // The view needs no permissions yet, because each transaction sets its own caller.
-        let mut view = Box::new(service.view(Caller::anonymous(), keys.len()));
+        let mut view = Box::new(scheduler.views.view(Caller::anonymous(), keys.len()));
 
         // In a cluster, a linearizable read waits until this node has caught up. If the store is
         // waiting for this group's batch, that would delay the store too. A stale read is safe,
         // because the commit validates the reads.
         let is_store_waiting = self.handover.as_ref().is_some_and(Handover::is_store_waiting);
         let mut consistency = Consistency::Linearizable;
-        if service.is_replicated() && is_store_waiting {
+        if scheduler.views.store.cluster().is_some() && is_store_waiting {
             view.mark_as_possibly_stale();
             consistency = Consistency::Stale;
         }
 
-        let store = &*service.store;
+        let store = &*scheduler.views.store;
         let insert = |key: &Key, entry| view.insert(key, entry);
         // A pipeline consists of independent operations, so its caller can split it. Its read
         // therefore fails before the values can use up the memory budget.
@@ -213,7 +214,7 @@ impl TransactionGroup {
                 // Release the values that were read, because memory may be short.
                 drop(view);
                 let keys = keys_read_in_full(keys);
-                Err(service.classify_read_error(error.into(), &keys).await)
+                Err(classify_read_error(&scheduler.views, error.into(), &keys).await)
             }
         }
     }
@@ -272,7 +273,7 @@ impl TransactionGroup {
         }
 
         // The declared keys share a shard, but undeclared keys and pages may not.
-        self.service.store.spans_shards(batch)
+        self.scheduler.views.store.spans_shards(batch)
             || delays_smaller_transaction(batch, &self.transactions)
     }
 
@@ -290,9 +291,7 @@ impl TransactionGroup {
             return Ok(AttemptOutcome::Invalidated);
         }
         if !is_read_only
-            && !self
-                .locks
-                .try_add_undeclared(&self.service.transactions.locks, &mut self.transactions)
+            && !self.locks.try_add_undeclared(&self.scheduler.state.locks, &mut self.transactions)
         {
             return Ok(AttemptOutcome::Invalidated);
         }
@@ -314,7 +313,7 @@ impl TransactionGroup {
 
         match verdict {
             Verdict::Accepted => {
-                self.service.transactions.watches.record_transient(&changes.transient_keys);
+                self.scheduler.state.watches.record_transient(&changes.transient_keys);
                 Ok(AttemptOutcome::Committed)
             }
             Verdict::SomeTransactionsFailed => Ok(AttemptOutcome::Invalidated),
@@ -322,7 +321,7 @@ impl TransactionGroup {
                 for transaction in &mut self.transactions {
                     transaction.count_conflict(&keys);
                 }
-                self.store_lock.record_conflict(keys, &self.transactions);
+                self.turn.record_conflict(keys, &self.transactions);
                 // A busy collection, or one of many keys, could change during every attempt.
                 if is_read_only && has_read_on_demand {
                     self.source = ReadSource::Snapshot;
@@ -341,7 +340,7 @@ impl TransactionGroup {
         let batch = self.complete_batch(batch);
 
         let started = batch.has_successor().then(Instant::now);
-        let result = self.service.write_ignoring_locks(&batch, claim).await;
+        let result = self.scheduler.write_ignoring_locks(&batch, claim).await;
         if let Some(started) = started
             && let Some(handover) = &mut self.handover
         {

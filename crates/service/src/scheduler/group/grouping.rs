@@ -70,7 +70,7 @@ impl ShortGroups {
 }
 
 /// Passes `start` each group of transactions that have arrived together and share no keys.
-pub(crate) fn combine_arrivals(
+pub(in crate::scheduler) fn combine_arrivals(
     transactions: Vec<BoxedTransaction>,
     store: &dyn Store,
     mut start: impl FnMut(Vec<BoxedTransaction>),

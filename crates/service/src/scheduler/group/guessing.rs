@@ -1,4 +1,4 @@
-//! Decides whether a group may guess (`view/guesses.rs`), and what follows from a wrong
+//! Decides whether a group may guess (see [`GuessedRun`]), and what follows from a wrong
 //! guess. The transactions of a group see each other's writes, so a wrong guess discards all of their
 //! results.
 
@@ -8,7 +8,10 @@ use kvstore_storage::Reservation;
 use kvstore_structures::{GuessedRun, TransactionView, Verification};
 
 use super::attempt::ReadSource;
-use crate::{Service, limits::SLOW_GUESSED_RUN_DIVISOR, scheduler::transaction::BoxedTransaction};
+use crate::{
+    limits::SLOW_GUESSED_RUN_DIVISOR,
+    scheduler::{Scheduler, transaction::BoxedTransaction},
+};
 
 /// Lets a group with scripts guess, unless one of its transactions has stopped doing so. Returns the
 /// start of the run in that case.
@@ -28,7 +31,7 @@ pub(super) fn allow_guesses(
 /// Returns `None` if the results of the run are valid. Otherwise it discards them, and returns the
 /// source for the next run, which takes over `memory` if it reuses the entries.
 pub(super) async fn verify_guesses(
-    service: &Service,
+    scheduler: &Scheduler,
     run: Box<GuessedRun>,
     started: Instant,
     transactions: &mut [BoxedTransaction],
@@ -38,7 +41,7 @@ pub(super) async fn verify_guesses(
         return None;
     }
 
-    let reads = match run.verify(&*service.store).await {
+    let reads = match run.verify(&*scheduler.views.store).await {
         Verification::Right => return None,
         Verification::Wrong(reads) => Some(reads),
         Verification::Failed => None,
@@ -48,7 +51,7 @@ pub(super) async fn verify_guesses(
     }
 
     let lost_time = started.elapsed();
-    let was_slow = lost_time >= service.limits().time.transaction / SLOW_GUESSED_RUN_DIVISOR;
+    let was_slow = lost_time >= scheduler.views.time_limits.transaction / SLOW_GUESSED_RUN_DIVISOR;
     if !was_slow && let Some(mut reads) = reads {
         reads.keep(memory);
         return Some(ReadSource::DiscardedRun(reads));

@@ -15,7 +15,7 @@ mod held_locks;
 mod lock_queue;
 mod pipeline_reads;
 mod read_only;
-mod store_lock;
+mod turn;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -28,28 +28,28 @@ use self::{
     handover::Handover,
     held_locks::HeldLocks,
     lock_queue::{requeue, start_released},
-    store_lock::{StoreLock, has_conflicting_write},
+    turn::{Turn, has_conflicting_write},
 };
 pub(super) use self::{grouping::combine_arrivals, lock_queue::watch_lock_queue};
 use super::transaction::{AttemptOutcome, BoxedTransaction, Continuation, GroupKind};
-use crate::{Service, limits::RETRY_DELAY_MS_MAX};
+use crate::{limits::RETRY_DELAY_MS_MAX, scheduler::Scheduler};
 
 /// The number of conflicts after which a group still retries at once.
 const IMMEDIATE_RETRIES_MAX: u32 = 2;
 
 /// Dropping a group, even during a panic, releases its locks and starts the waiting transactions.
 pub(super) struct TransactionGroup {
-    service: Arc<Service>,
+    scheduler: Arc<Scheduler>,
     kind: GroupKind,
     locks: HeldLocks,
     /// The transactions of the current attempt.
     transactions: Vec<BoxedTransaction>,
     /// The transactions that cannot share a commit. They run one at a time after the others.
-    in_turn: VecDeque<BoxedTransaction>,
+    one_by_one: VecDeque<BoxedTransaction>,
     source: ReadSource,
     /// The time of the latest write that was newer than an attempt. The next one starts no earlier.
     earliest_time: Timestamp,
-    store_lock: StoreLock,
+    turn: Turn,
     /// Set if the transactions have waited for their keys, so that more are likely to follow.
     handover: Option<Handover>,
 }
@@ -57,19 +57,19 @@ pub(super) struct TransactionGroup {
 impl TransactionGroup {
     /// Creates a group of transactions whose keys are locked.
     pub(super) fn new(
-        service: &Arc<Service>,
+        scheduler: &Arc<Scheduler>,
         transactions: Vec<BoxedTransaction>,
         kind: GroupKind,
     ) -> Self {
         Self {
-            service: Arc::clone(service),
+            scheduler: Arc::clone(scheduler),
             kind: if transactions.len() == 1 { GroupKind::Single } else { kind },
             locks: HeldLocks::of(&transactions),
             transactions,
-            in_turn: VecDeque::new(),
+            one_by_one: VecDeque::new(),
             source: ReadSource::Store,
             earliest_time: Timestamp::ZERO,
-            store_lock: StoreLock::default(),
+            turn: Turn::default(),
             handover: None,
         }
     }
@@ -105,14 +105,14 @@ impl TransactionGroup {
             }
 
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
-            if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
-                self.store_lock = StoreLock::default();
+            if matches!(outcome, AttemptOutcome::Committed) && self.one_by_one.is_empty() {
+                self.turn = Turn::default();
                 return self.finish().await;
             }
 
             self.take_next_steps(&outcome);
             if self.transactions.is_empty() {
-                self.start_next_in_turn();
+                self.start_next_alone();
                 conflicts = 0;
             } else if matches!(outcome, AttemptOutcome::Conflict) {
                 conflicts += 1;
@@ -132,8 +132,8 @@ impl TransactionGroup {
 
     /// Makes the next of the transactions that run one at a time the current transaction, with a
     /// fresh read.
-    fn start_next_in_turn(&mut self) {
-        self.transactions.extend(self.in_turn.pop_front());
+    fn start_next_alone(&mut self) {
+        self.transactions.extend(self.one_by_one.pop_front());
         self.source = ReadSource::Store;
     }
 
@@ -145,7 +145,8 @@ impl TransactionGroup {
     }
 
     async fn take_turn(&mut self) {
-        let has_turn = self.store_lock.acquire(&*self.service.store, &mut self.transactions).await;
+        let has_turn =
+            self.turn.acquire(&*self.scheduler.views.store, &mut self.transactions).await;
         if has_turn {
             // The keys now stay unchanged without a snapshot, on which scripts could not guess.
             self.source = ReadSource::Store;
@@ -155,12 +156,11 @@ impl TransactionGroup {
     /// Replies to the transactions after their commit, and passes the locks on. On busy keys, the
     /// group may first wait for its clients to send their next commands (`returning_clients.rs`).
     async fn finish(&mut self) {
-        let service = Arc::clone(&self.service);
+        let scheduler = Arc::clone(&self.scheduler);
         let returning_clients = match &self.handover {
-            Some(handover) if handover.is_store_waiting() => service
-                .transactions
-                .returning
-                .expect(self.transactions.len(), handover.commit_time()),
+            Some(handover) if handover.is_store_waiting() => {
+                scheduler.state.returning.expect(self.transactions.len(), handover.commit_time())
+            }
             _ => None,
         };
 
@@ -207,7 +207,7 @@ impl TransactionGroup {
             match transaction.end_attempt(outcome, self.kind) {
                 None => {}
                 Some(Continuation::Retry) => self.transactions.push(transaction),
-                Some(Continuation::RunInTurn) => self.in_turn.push_back(transaction),
+                Some(Continuation::RunOneByOne) => self.one_by_one.push_back(transaction),
                 Some(Continuation::Split) => to_new_groups.push(transaction),
                 Some(Continuation::Requeue) => to_lock_queue.push(transaction),
             }
@@ -217,7 +217,7 @@ impl TransactionGroup {
             self.split_off(to_new_groups);
         }
         if !to_lock_queue.is_empty() {
-            requeue(&self.service, to_lock_queue);
+            requeue(&self.scheduler, to_lock_queue);
         }
     }
 
@@ -225,15 +225,15 @@ impl TransactionGroup {
     fn split_off(&mut self, transactions: Vec<BoxedTransaction>) {
         self.locks.pass_to(&transactions);
         for transactions in split_by_keys(transactions) {
-            let group = Self::new(&self.service, transactions, GroupKind::Queued);
+            let group = Self::new(&self.scheduler, transactions, GroupKind::Queued);
             group.with_handover(self.handover.as_ref().map(Handover::for_successor)).spawn();
         }
     }
 
     fn unlock(&mut self) {
         let handover = self.handover.take().unwrap_or_default();
-        let ready = self.locks.release(&self.service.transactions.locks);
-        start_released(&self.service, ready, &handover);
+        let ready = self.locks.release(&self.scheduler.state.locks);
+        start_released(&self.scheduler, ready, &handover);
     }
 }
 

@@ -45,7 +45,7 @@ impl TransactionGroup {
         &mut self,
         batch: &WriteBatch,
     ) -> Result<Option<Box<TransactionView>>, ServiceError> {
-        let capabilities = self.service.store.capabilities();
+        let capabilities = self.scheduler.views.store.capabilities();
         let declared = declared_reads(&self.transactions).into_iter().map(|(key, _)| key);
         let checked = batch.items().iter().map(|item| &item.key);
         let keys: HashSet<&Key> = declared.chain(checked).collect();
@@ -54,9 +54,9 @@ impl TransactionGroup {
         }
 
         // The attempt has already made a linearizable read.
-        let consistency = self.service.store.consistency_after(Consistency::Linearizable);
+        let consistency = self.scheduler.views.store.consistency_after(Consistency::Linearizable);
         let keys: Vec<Key> = keys.into_iter().cloned().collect();
-        let result = self.service.store.read_many(&keys, consistency).await;
+        let result = self.scheduler.views.store.read_many(&keys, consistency).await;
         let read = match result.map_err(ServiceError::from) {
             Ok(read) => read,
             Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => {
@@ -65,7 +65,7 @@ impl TransactionGroup {
             Err(error) => return Err(error),
         };
 
-        let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
+        let mut view = Box::new(self.scheduler.views.view(Caller::anonymous(), keys.len()));
         view.insert_all(&keys, read);
         view.mark_as_read_together();
         view.allow_undeclared_reads(ReadBarrier::Passed);

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use crate::{
     Service, Session,
+    admission::large_reads::classify_read_error,
     scheduler::spec::{DeclaredKeys, ReadRequirement},
 };
 
@@ -113,7 +114,7 @@ impl Session<'_> {
         // Release the values that were read.
         *view = self.view(view.shared_caller(), 0);
         let value_keys = keys.all.get(..keys.value_count).unwrap_or_default();
-        Err(self.classify_read_error(error.into(), value_keys).await)
+        Err(classify_read_error(&self.scheduler.views, error.into(), value_keys).await)
     }
 
     async fn load_from_snapshot(

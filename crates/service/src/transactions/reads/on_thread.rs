@@ -6,13 +6,12 @@ use kvstore_storage::RejectionReason;
 use kvstore_structures::{
     Caller, Interruption, ReadBarrier, ServiceError, TransactionView, ViewError,
 };
-use kvstore_types::{Entry, Key, limits::READ_KEYS_MAX};
+use kvstore_types::{Entry, Key};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     Service,
     scheduler::{
-        manager::TransactionManager,
         spec::TransactionSpec,
         threads::{ReadPool, ThreadPermit},
         transaction::SchedulingMode,
@@ -50,7 +49,7 @@ impl Service {
         mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let thread = self.read_thread(ReadPool::Parts).await?;
-        if let Some(view) = self.snapshot_view(&caller, &keys).await? {
+        if let Some(view) = self.scheduler.views.snapshot_view(&caller, &keys).await? {
             let finished = read_on_thread(thread, view, read).await?;
             if !finished.view.needs_commit() {
                 return Ok(finished.result);
@@ -61,35 +60,13 @@ impl Service {
         }
 
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
-        let manager = TransactionManager::new(self.clone());
-        let result = manager.run(spec, SchedulingMode::Alone, move |view| Ok(read(view))).await?;
+        let result =
+            self.scheduler.run(spec, SchedulingMode::Alone, move |view| Ok(read(view))).await?;
         result.ok_or(RejectionReason::Contention)?
     }
 
-    /// Creates a view that reads from a snapshot, if the store provides one. Acquire a thread
-    /// first, because a database ends a snapshot that is idle while it waits for a thread.
-    pub(crate) async fn snapshot_view(
-        &self,
-        caller: &Arc<Caller>,
-        keys: &[Key],
-    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
-        let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
-        let mut view = Box::new(self.view(caller, keys.len()));
-
-        for keys in keys.chunks(READ_KEYS_MAX) {
-            match snapshot.read_many(keys).await.map_err(ServiceError::from) {
-                // These keys are read one at a time when they are used.
-                Err(error) if error.is_too_large_to_read() => {}
-                entries => view.insert_all(keys, entries?),
-            }
-        }
-
-        view.use_snapshot(snapshot);
-        Ok(Some(view))
-    }
-
     pub(super) async fn read_thread(&self, pool: ReadPool) -> Result<ThreadPermit, ServiceError> {
-        let threads = &self.transactions.threads;
+        let threads = &self.scheduler.state.threads;
         let pool = match pool {
             ReadPool::Heavy => &threads.heavy_reads,
             ReadPool::Listing => &threads.listings,

@@ -26,6 +26,7 @@ impl Caller {
     ///
     /// # Errors
     /// Fails if the permission is missing or the token has been revoked.
+    #[inline]
     pub fn check(&self, permission: Permission) -> Result<(), ServiceError> {
         if self.is_revoked() {
             // The token was revoked while the request was in flight.
@@ -43,6 +44,7 @@ impl Caller {
     ///
     /// # Errors
     /// Fails if the permission is missing or does not cover the key.
+    #[inline]
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         let name = key.as_str();
         if messages::is_reserved(name) || is_part(name) {
@@ -115,6 +117,7 @@ impl Caller {
 
     /// Returns whether the caller may read the value of `key`.
     #[must_use]
+    #[inline]
     pub fn may_read(&self, key: &Key) -> bool {
         self.may_read_str(key.as_str())
     }

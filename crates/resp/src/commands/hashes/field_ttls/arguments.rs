@@ -2,7 +2,7 @@
 //! `FIELDS`.
 
 use bytes::Bytes;
-use kvstore_service::{FieldDeadline, FieldTtl};
+use kvstore_structures::{FieldDeadline, FieldTtl};
 
 use crate::{
     commands::{hashes::open, options::counts::parse_at_least},

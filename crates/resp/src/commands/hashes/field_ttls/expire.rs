@@ -1,8 +1,7 @@
 //! `HEXPIRE`, `HTTL`, `HPERSIST` and their variants, which set, read and remove the TTLs of fields.
 
 use bytes::Bytes;
-use kvstore_service::{FieldDeadline, FieldExpiry, FieldTtl};
-use kvstore_structures::EditScope;
+use kvstore_structures::{EditScope, FieldDeadline, FieldExpiry, FieldTtl};
 
 use super::arguments::{
     NO_FIELDS, REPEATED_FIELDS, TtlChange, is_fields, parse_call, parse_fields, take_counted,

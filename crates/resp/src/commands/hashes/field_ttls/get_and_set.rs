@@ -1,8 +1,7 @@
 //! `HSETEX`, `HGETEX` and `HGETDEL`, which combine an access to fields with a change of their TTLs.
 
 use bytes::Bytes;
-use kvstore_service::FieldTtl;
-use kvstore_structures::EditScope;
+use kvstore_structures::{EditScope, FieldTtl};
 
 use super::arguments::{
     NO_FIELDS, REPEATED_FIELDS, TtlChange, parse_call, parse_fields, take_counted, unknown_argument,

@@ -6,7 +6,7 @@
 //! 2. A document cannot hold TTLs, so [`edit_with_ttls`](super::writes::edit_with_ttls) converts it
 //!    to a collection if one of its fields will get one.
 //! 3. The editor passes each field's deadline to
-//!    [`Collection::set_field_ttl`](kvstore_service::Collection::set_field_ttl).
+//!    [`Collection::set_field_ttl`](kvstore_structures::Collection::set_field_ttl).
 //!
 //! From then on, the service hides the field once its deadline has passed, and later deletes it.
 

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use foldhash::HashSet;
-use kvstore_service::{DeletionAudit, FunctionLibraries, FunctionLibrary, Permission};
+use kvstore_service::{DeletionAudit, FunctionLibraries, Permission};
+use kvstore_structures::FunctionLibrary;
 
 use crate::{
     commands::keys::flush::is_flush_mode,

@@ -1,7 +1,7 @@
 //! `FUNCTION LIST` and `FUNCTION STATS`.
 
 use bytes::Bytes;
-use kvstore_service::{FunctionLibrary, LibraryFunction};
+use kvstore_structures::{FunctionLibrary, LibraryFunction};
 use kvstore_types::escape;
 
 use crate::{

@@ -1,7 +1,7 @@
 //! `XGROUP`, which creates and deletes groups and consumers.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, ConsumerGroup};
+use kvstore_structures::{Collection, ConsumerGroup};
 use kvstore_types::CollectionKind::Stream;
 
 use super::common::{no_such_group, now, subcommand_syntax};

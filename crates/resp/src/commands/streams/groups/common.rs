@@ -1,6 +1,6 @@
 //! Helpers that the commands for consumer groups share.
 
-use kvstore_service::{Collection, ConsumerGroup};
+use kvstore_structures::{Collection, ConsumerGroup};
 
 use crate::{
     error::{CommandError, display_bytes},

@@ -1,6 +1,6 @@
 //! Describes the consumers of a group and their pending entries, for `XINFO` and `XPENDING`.
 
-use kvstore_service::{Collection, Consumer, ConsumerGroup};
+use kvstore_structures::{Collection, Consumer, ConsumerGroup};
 
 use super::{common::now, pending_scan::PendingScan};
 use crate::{

@@ -4,7 +4,7 @@
 //! `read_history` for any other ID, or `claim` for `XCLAIM` and `XAUTOCLAIM`. It then calls
 //! `finish`, which saves the group and the consumer.
 
-use kvstore_service::{Collection, Consumer, ConsumerGroup, PendingEntry};
+use kvstore_structures::{Collection, Consumer, ConsumerGroup, PendingEntry};
 
 use super::{common::now, entry_numbers::entries_up_to, pending_scan::PendingScan};
 use crate::{

@@ -5,7 +5,7 @@
 //! `XDEL` can leave a *gap* among the stored entries, and the stream records only the highest
 //! deleted ID.
 
-use kvstore_service::Collection;
+use kvstore_structures::Collection;
 
 use crate::{error::CommandError, handler::command::CommandContext};
 

@@ -1,7 +1,7 @@
 //! Implements `XINFO`, which describes a stream and its groups.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, ConsumerGroup};
+use kvstore_structures::{Collection, ConsumerGroup};
 use kvstore_types::CollectionKind::Stream;
 
 use super::{

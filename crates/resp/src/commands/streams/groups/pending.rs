@@ -1,7 +1,7 @@
 //! Implements `XPENDING`, which lists a group's pending entries.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Consumer, ConsumerGroup};
+use kvstore_structures::{Collection, Consumer, ConsumerGroup};
 use kvstore_types::CollectionKind::Stream;
 
 use super::{

@@ -1,7 +1,7 @@
 //! Iterates over the pending entries of a consumer group while a command changes them. The scan
 //! reads growing batches, so that a command that stops early reads little.
 
-use kvstore_service::{Collection, Consumer, ConsumerGroup, PendingEntry};
+use kvstore_structures::{Collection, Consumer, ConsumerGroup, PendingEntry};
 
 use crate::{error::CommandError, handler::command::CommandContext};
 

@@ -9,13 +9,13 @@ use super::declared_keys::declared_keys;
 use crate::scheduler::{key_locks::LockRequest, transaction::BoxedTransaction};
 
 #[derive(Default)]
-pub(super) struct StoreLock {
-    turn: Option<Box<dyn KeyTurn>>,
+pub(super) struct Turn {
+    held: Option<Box<dyn KeyTurn>>,
     /// The keys of the conflicts so far, starting with the latest.
     keys: Vec<Key>,
 }
 
-impl StoreLock {
+impl Turn {
     /// Makes the next turn include keys that another writer has changed.
     pub(super) fn record_conflict(
         &mut self,
@@ -23,7 +23,7 @@ impl StoreLock {
         transactions: &[BoxedTransaction],
     ) {
         // A write that was under way when the turn was granted can still cause one conflict.
-        if let Some(turn) = &self.turn
+        if let Some(turn) = &self.held
             && changed_keys.iter().any(|key| turn.covers(key))
         {
             return;
@@ -40,7 +40,7 @@ impl StoreLock {
         self.keys = keys;
 
         // End the turn, because the next request would wait for it.
-        self.turn = None;
+        self.held = None;
     }
 
     /// Returns whether this node has the turn.
@@ -49,17 +49,17 @@ impl StoreLock {
         store: &dyn Store,
         transactions: &mut [BoxedTransaction],
     ) -> bool {
-        if self.turn.is_none() {
+        if self.held.is_none() {
             let mut of_write = Vec::new();
             if has_conflicting_write(transactions) {
                 for transaction in transactions {
                     of_write.extend(transaction.keys().chain(&transaction.usage().keys).cloned());
                 }
             }
-            self.turn =
+            self.held =
                 store.take_turn(BusyKeys { changed: &self.keys, of_write: &of_write }).await;
         }
-        self.turn.is_some()
+        self.held.is_some()
     }
 }
 

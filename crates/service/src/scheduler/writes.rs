@@ -4,19 +4,26 @@ use std::sync::Arc;
 
 use kvstore_storage::{SpaceClass, WriteGate as _};
 use kvstore_structures::ServiceError;
-use kvstore_types::{Outcome, WriteBatch};
+use kvstore_types::{FailedCondition, FailedPatch, Outcome, WriteBatch};
 
-use super::{BatchWriteOutcome, Service};
+use super::Scheduler;
 use crate::admission::low_space::{SpaceClaim, is_disk_full};
 
-impl Service {
+pub(crate) enum BatchWriteOutcome {
+    Applied(kvstore_types::Applied),
+    Unchanged,
+    ConditionFailed(Vec<FailedCondition>),
+    PatchConflict(Vec<FailedPatch>),
+}
+
+impl Scheduler {
     /// Writes the batch of one request, after the transactions that hold its keys.
     pub(crate) async fn write(
         &self,
         batch: &Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        if let Some(wait) = self.transactions.wait_for(batch) {
+        if let Some(wait) = self.state.wait_for(batch) {
             wait.await;
         }
         self.write_ignoring_locks(batch, class.into()).await
@@ -29,12 +36,12 @@ impl Service {
         batch: &Arc<WriteBatch>,
         claim: SpaceClaim,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        let outcome = match self.store.write(Arc::clone(batch)).await {
+        let outcome = match self.views.store.write(Arc::clone(batch)).await {
             // The low-space policy may accept the batch after all. A batch of deletes has nothing
             // to gain from it, because the store already treats that batch as a removal.
             Err(error) if is_disk_full(&error) && !batch.only_deletes() => {
                 // Boxing keeps this rare case from enlarging the future of every write.
-                Box::pin(self.low_space.write(&*self.store, batch, claim, error)).await?
+                Box::pin(self.low_space.write(&*self.views.store, batch, claim, error)).await?
             }
             Ok(applied @ Outcome::Applied(_)) => {
                 self.low_space.record_success(batch);
@@ -50,13 +57,5 @@ impl Service {
             Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
             Outcome::IdempotencyMismatch => Err(ServiceError::IdempotencyMismatch),
         }
-    }
-
-    /// Rejects the writes whose commit has not started, near the end of a shutdown.
-    pub async fn reject_waiting_writes(&self) {
-        // The waits end while the store's call is still pending, because on a follower that call
-        // also waits for the leader. The store itself closes when it is first polled.
-        let end_waits = async { self.transactions.end_waits() };
-        tokio::join!(self.store.reject_waiting_writes(), end_waits);
     }
 }
