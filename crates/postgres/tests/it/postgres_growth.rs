@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_conformance::START;
 use kvstore_postgres::{PoolingMode, distribute_postgres, open_postgres_with_clock};
-use kvstore_storage::{ManualClock, Store};
+use kvstore_storage::{ManualClock, Store, TimeLimits};
 use kvstore_testkit::{CitusCluster, PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 use kvstore_types::{
     Consistency, Edit, Expiry, FeedQuery, IdempotencyKey, Item, KeyRange, Mutation, Patch,
@@ -43,6 +43,25 @@ const HISTORIES: [&[&str]; 4] = [
     ],
 ];
 
+/// Delays the end of a trim of the change log while another session holds advisory lock 1. A trigger
+/// for the statement fires even if the trim deletes nothing.
+const CREATE_TRIM_DELAY: &str = "
+    CREATE FUNCTION delay_trim() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        IF NOT pg_try_advisory_xact_lock_shared(1) THEN PERFORM pg_sleep(0.3); END IF;
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER delay_trim AFTER DELETE ON kv_commits EXECUTE FUNCTION delay_trim()";
+
+/// Keeps its transaction open until a trim is delayed, so that the trim outlasts the transaction.
+const OVERLAP_WITH_TRIM: &str = "
+    SET LOCAL statement_timeout = '60s';
+    DO $$ BEGIN
+        PERFORM pg_advisory_xact_lock(1);
+        WHILE NOT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep') LOOP
+            PERFORM pg_sleep(0.005), pg_stat_clear_snapshot();
+        END LOOP;
+    END $$";
+
 fn options() -> PostgresOptions {
     PostgresOptions::with_settings(&[
         ("shared_preload_libraries", "pg_stat_statements"),
@@ -71,6 +90,7 @@ impl<'a> Case<'a> {
         config.connections = 1;
         config.pooling = Some(pooling);
         config.reclaim_every = Some(Duration::from_millis(20));
+        config.time_limits = TimeLimits::LONG;
 
         let clock = Arc::new(ManualClock::at(START));
         let node = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
@@ -81,8 +101,16 @@ impl<'a> Case<'a> {
         block_in_place(|| self.server.sql(self.database, sql)).expect(sql)
     }
 
+    fn has_change_feed(&self) -> bool {
+        self.node.check_change_feed().is_ok()
+    }
+
     /// Returns the statements that read too many pages on any of these servers.
     async fn expensive_statements(self, history: &[&str], servers: &[&PostgresServer]) -> String {
+        // A new trigger discards the cached plans, so it must precede the history.
+        if self.has_change_feed() {
+            self.sql(CREATE_TRIM_DELAY);
+        }
         self.use_every_statement().await;
         for sql in history {
             self.sql(sql);
@@ -92,6 +120,12 @@ impl<'a> Case<'a> {
         }
 
         self.fill_tables().await;
+
+        // A background statement that overlaps the filling steps over all of its uncommitted rows,
+        // and PostgreSQL counts a statement when it ends. The probe needs the node's only
+        // connection, so such a statement ends before the counters are reset.
+        self.node.probe().await.expect("a response");
+
         let on_each = |sql: &str| -> String {
             let results = servers.iter().map(|server| server.sql(self.database, sql).expect(sql));
             block_in_place(|| results.collect())
@@ -119,12 +153,13 @@ impl<'a> Case<'a> {
              FROM generate_series(1, {rows}) n"
         ));
 
-        if self.node.check_change_feed().is_ok() {
+        if self.has_change_feed() {
             self.node.changes_end().await.expect("the new changes get their position");
             self.sql(&format!(
                 "INSERT INTO kv_commits (position, total_bytes, snapshot) \
                  SELECT position + n, total_bytes, snapshot FROM generate_series(1, {rows}) n, \
-                 (SELECT * FROM kv_commits ORDER BY position DESC LIMIT 1) AS last"
+                 (SELECT * FROM kv_commits ORDER BY position DESC LIMIT 1) AS last; \
+                 {OVERLAP_WITH_TRIM}"
             ));
         }
     }
@@ -185,9 +220,8 @@ impl<'a> Case<'a> {
     }
 
     async fn wait_until_empty(&self, query: &str) {
-        while !self.sql(&format!("SET enable_seqscan = off; {query}")).is_empty() {
-            kvstore_testkit::pause().await;
-        }
+        let sql = format!("SET enable_seqscan = off; {query}");
+        kvstore_testkit::until(query, async || self.sql(&sql).is_empty()).await;
     }
 }
 
