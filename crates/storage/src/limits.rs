@@ -50,7 +50,7 @@ pub(crate) const REMOVAL_ATTEMPTS_MAX: usize = 100;
 pub(crate) const CREATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of changed keys that a [`KeyTurn`](crate::KeyTurn) must include. PostgreSQL has
 /// room for 64 locks per connection.
-pub const STORE_LOCK_KEYS_MAX: usize = 16;
+pub const TURN_KEYS_MAX: usize = 16;
 /// The time after which a leader takes back the key locks that it has lent to a follower.
 pub const LENDING_TIME: Duration = Duration::from_secs(2);
 

@@ -18,6 +18,8 @@
 //!
 //! # `ZADD`
 //!
+//! The command takes these steps within [`TransactionView::atomically`]:
+//!
 //! 1. [`Collection::open_for_write`] checks the permission, and decodes the key's value, its *head*.
 //! 2. [`Collection::sort_key_of`] finds the member's old score, in the head of a small set or in an
 //!    index entry of a large one.
@@ -30,8 +32,9 @@
 //!
 //! 1. [`Hash::set_all`] checks the permission, and reads the key's value.
 //! 2. If that is the head of a collection, it takes the steps of `ZADD` with [`Collection::set_field`].
-//! 3. Otherwise it parses the JSON object, and sets the fields there. A very small object is written
-//!    back at once. A larger one stays parsed in the view, where the next command finds it.
+//! 3. Otherwise it parses the JSON object, and sets the fields there. If the key was missing or its value
+//!    very small, the object is written back at once. Otherwise it stays parsed in the view, where the
+//!    next command finds it. A field that is large by itself makes the hash a collection right away.
 //! 4. [`TransactionView::run_transaction`] finally serializes that object, or converts it to a
 //!    collection if it has become large.
 
@@ -48,6 +51,7 @@ mod settings;
 mod tests;
 mod transaction;
 mod view;
+mod view_error;
 
 pub use access::{
     caller::{Caller, ROOT_NAME},
@@ -108,7 +112,6 @@ pub use view::{
     concurrent_reads::read_concurrently,
     current::KeyUsage,
     deletion_audit::DeletionAudit,
-    error::ViewError,
     guesses::{EarlierReads, GuessedRun, Verification},
     page_cache::{
         committed_pages::{CheckedPages, CommittedPages},
@@ -118,3 +121,4 @@ pub use view::{
     source::ViewSource,
     store_reader::{Interruption, ReadBarrier},
 };
+pub use view_error::ViewError;

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Instant};
 
+use kvstore_storage::Destination;
 use kvstore_types::{CollectionKind, Key, Projection, RangeQuery};
 
 use crate::{
@@ -31,14 +32,57 @@ impl TransactionView {
         self.begin_transaction(caller, now, time_limit);
 
         let mut failure = None;
-        let result = self.atomically(|view| {
+        let result = self.with_savepoint(|view| {
             if !closure(view) || view.is_interrupted() {
                 return Err(());
             }
             failure = serialize_all(view).err();
             if failure.is_some() || view.is_interrupted() { Err(()) } else { Ok(()) }
         });
+
+        if result.is_err() {
+            self.drop_attachments();
+        }
         failure.map_or(Ok(result.is_ok()), Err)
+    }
+
+    /// Runs `step` under a savepoint, and rolls back its writes if it fails. Its reads are still
+    /// validated at commit.
+    #[inline]
+    pub fn atomically<T, E>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let serialized_before = self.serialized_documents().len();
+        let result = self.with_savepoint(step);
+        if result.is_err() {
+            self.serialize_again(serialized_before);
+        }
+        result
+    }
+
+    /// A rollback also undoes the serialization of documents that earlier commands have changed. Each
+    /// further command that fails would repeat that work, unless it is done outside the savepoint.
+    #[cold]
+    fn serialize_again(&mut self, first: usize) {
+        let keys = self.serialized_documents().get(first..).unwrap_or_default().to_vec();
+        for key in keys {
+            // The document then stays pending, and the end of the transaction reports the error.
+            if self.is_interrupted() || serialize_pending(self, &key).is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the view's commit would need several shards.
+    pub fn spans_shards(&mut self) -> Result<bool, ViewError> {
+        if self.store().shards().is_none() {
+            return Ok(false);
+        }
+
+        // A document that becomes paged needs the shards of its pages.
+        serialize_all(self)?;
+        Ok(self.destination() == Destination::SeveralShards)
     }
 
     /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.

@@ -33,9 +33,11 @@ pub(super) fn service_limits(settings: &ServerSettings, http: &ServeOptions) -> 
 }
 
 pub(super) fn collection_settings(settings: &ServerSettings) -> CollectionSettings {
-    let mut collections = CollectionSettings::default();
-    collections.hash_document_bytes_max = settings.hash_document_max_kb.saturating_mul(1 << 10);
-    collections.shared_pages_bytes = MemoryPlan::from_mb(settings.memory_mb).shared_pages;
+    let mut collections = CollectionSettings {
+        hash_document_bytes_max: settings.hash_document_max_kb.saturating_mul(1 << 10),
+        shared_pages_bytes: MemoryPlan::from_mb(settings.memory_mb).shared_pages,
+        ..CollectionSettings::default()
+    };
 
     if let Some(bytes) = settings.collection_page_bytes {
         collections.page_bytes = bytes.into();

@@ -270,7 +270,7 @@ impl TransactionPlan {
         self.check_size_of_reads(context).map_err(NotApplied)?;
 
         if self.operations.len() > 1
-            && context.view.spans_shards()
+            && context.view.spans_shards()?
             && count_related(&self.operations, database) < self.operations.len()
         {
             // Even the check of the reads would span shards.

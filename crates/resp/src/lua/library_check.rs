@@ -100,9 +100,9 @@ fn read_definition(definition: &Table) -> mlua::Result<LibraryFunction> {
     let description: Option<LuaString> = definition.raw_get("description")?;
     let flags: Option<Vec<String>> = definition.raw_get("flags")?;
 
-    let mut function = LibraryFunction::default();
-    function.name = definition.raw_get("name")?;
-    function.description = description.map(|text| escape::to_text(&text.as_bytes()).into_owned());
-    function.flags = flags.unwrap_or_default();
-    Ok(function)
+    Ok(LibraryFunction {
+        name: definition.raw_get("name")?,
+        description: description.map(|text| escape::to_text(&text.as_bytes()).into_owned()),
+        flags: flags.unwrap_or_default(),
+    })
 }

@@ -15,7 +15,7 @@ impl Service {
     pub async fn collection_length(&self, key: &Key) -> Option<u64> {
         let entry = self.store.read(key, Projection::Full, Consistency::Stale).await.ok()??;
         let kind = CollectionKind::of(entry.media_type.as_ref())?;
-        CollectionHead::decode(kind, &entry.value?).ok().map(|head| head.len())
+        CollectionHead::decode(kind, &entry.value?).ok().map(|head| head.element_count())
     }
 
     /// Measures the groups of the stream with this head. It checks no permissions.

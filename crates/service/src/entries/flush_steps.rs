@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{
-    RejectionReason, ReservedRead, SpaceClass, limits::STORE_LOCK_KEYS_MAX, long_work,
+    RejectionReason, ReservedRead, SpaceClass, limits::TURN_KEYS_MAX, long_work,
 };
 use kvstore_structures::{
     Caller, DeletionAudit, PageSource, Permission, ServiceError, TransactionView, ViewError,
@@ -96,7 +96,7 @@ impl Session<'_> {
         let deleting = Box::pin(self.delete_unchanged(page, audit));
         let (mut deleted, changed_keys) = long_work::run(|| is_long, deleting).await?;
 
-        let chunks = changed_keys.chunks(STORE_LOCK_KEYS_MAX);
+        let chunks = changed_keys.chunks(TURN_KEYS_MAX);
         let transactions = chunks.map(|keys| self.delete_locked(caller, keys, start, audit));
         deleted += try_join_all(transactions).await?.into_iter().sum::<usize>();
         Ok(DeletedRange { deleted, next })

@@ -46,7 +46,7 @@
 //! the transactions that add data fail.
 //!
 //! If a transaction gives up or fails, its caller chooses a fallback. A write that may have been
-//! applied is never repeated. After a conflict, a group asks the store for a turn on its keys, during
+//! applied is never repeated. A group that conflicts can ask the store for a turn on its keys, during
 //! which the writes of other nodes wait (`group/turn.rs`). A cluster's leader grants a turn by
 //! lending its locks (`leader_locks.rs`).
 

@@ -45,7 +45,7 @@ impl TransactionState {
 
 /// A write waits only for the transactions that hold its keys when it arrives, and a transaction
 /// conflicts only with the writes that arrived before it had its locks. Neither can starve. On a
-/// follower, that requires the leader's locks (`leader_locks.rs`).
+/// follower, that requires a turn (`group/turn.rs`).
 impl WriteGate for TransactionState {
     fn wait_for(&self, batch: &WriteBatch) -> Option<BoxFuture<'static, ()>> {
         let written = batch.items().iter().filter(|item| item.mutation != Mutation::Check);

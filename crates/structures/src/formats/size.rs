@@ -22,7 +22,7 @@ impl CollectionSize {
     pub fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
         let head = CollectionHead::decode(kind, &Bytes::copy_from_slice(head)).ok()?;
         Some(Self {
-            length: head.len(),
+            length: head.element_count(),
             bytes: head.body.element_bytes(kind)?,
             is_paged: head.paged().is_some(),
             grouped_last_id: head.groups.map(|_| head.last_key),

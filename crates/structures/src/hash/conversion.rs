@@ -11,13 +11,14 @@ use crate::{Collection, TransactionView, ViewError, formats::document::HashDocum
 pub(crate) fn serialize_pending(view: &mut TransactionView, key: &Key) -> Result<(), ViewError> {
     let Some((document, ttl)) = view.pending_document(key) else { return Ok(()) };
     let document = Arc::clone(document);
+    view.record_serialization(key);
     view.without_counting_writes(|view| store(view, key, &document, ttl))
 }
 
 #[inline]
 pub(crate) fn serialize_all(view: &mut TransactionView) -> Result<(), ViewError> {
     let mut index = 0;
-    while let Some(key) = view.edited_documents().get(index).cloned() {
+    while let Some(key) = view.edited_document(index).cloned() {
         serialize_pending(view, &key)?;
         index += 1;
     }
@@ -97,7 +98,7 @@ fn convert<T, E: From<ViewError>>(
     mut collection: Collection,
     edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, E>,
 ) -> Result<T, E> {
-    view.atomically(|view| {
+    view.with_savepoint(|view| {
         for [field, value] in document.pairs() {
             collection.append_field(view, &field.bytes(), &value.bytes())?;
         }

@@ -31,9 +31,11 @@ use crate::{
 /// A hash that a transaction has opened for reading. A missing key is an empty hash, and an expired
 /// field is missing.
 ///
-/// Each function that opens a hash takes the budget from which a parsed document gets its memory.
+/// Each function that opens a hash takes the budget from which a parsed document gets its memory. That
+/// can be a share of the view's budget, so that documents leave memory for other requests.
 pub struct Hash(Form);
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each command an allocation")]
 enum Form {
     Document(Arc<HashDocument>),
     Collection(Collection),
@@ -193,20 +195,20 @@ impl Hash {
         Ok(())
     }
 
-    /// Calls `visit` with the name and the value of about `count` fields, and returns the next cursor.
-    /// The first page has all fields of a document, as it has those of a small hash in Redis.
+    /// Calls `visit` with the names of about `count` fields, and a way to get each one's value. Returns
+    /// the next cursor. The first page has all fields of a document, as in Redis for a small hash.
     pub fn scan<E: From<ViewError>>(
         &self,
         view: &mut TransactionView,
         cursor: u64,
         count: usize,
-        mut visit: impl FnMut(Bytes, Bytes) -> Result<(), E>,
+        mut visit: impl FnMut(Bytes, &dyn Fn() -> Bytes) -> Result<(), E>,
     ) -> Result<u64, E> {
         let collection = match &self.0 {
             Form::Collection(collection) => collection,
             Form::Document(document) => {
                 for [name, value] in document.pairs() {
-                    visit(detach(document, name), detach(document, value))?;
+                    visit(detach(document, name), &|| detach(document, value))?;
                 }
                 return Ok(0);
             }
@@ -218,7 +220,7 @@ impl Hash {
             if !collection.hides(view, &element)?
                 && let (Some(name), Some(value)) = (strings.next(), strings.next())
             {
-                visit(name, value)?;
+                visit(name, &|| value.clone())?;
             }
         }
         Ok(next)
@@ -229,12 +231,15 @@ fn is_collection(value: &TransactionValue) -> bool {
     CollectionKind::of(value.media_type.as_ref()) == Some(CollectionKind::Hash)
 }
 
-/// Returns a hash and its key's TTL, unless the hash is a collection.
+/// A parsed document, and the TTL of its key.
+type OpenDocument = (Arc<HashDocument>, Option<Ttl>);
+
+/// Returns `None` if the hash is a collection.
 fn open_document(
     view: &mut TransactionView,
     key: &Key,
     budget: &Budget,
-) -> Result<Option<(Arc<HashDocument>, Option<Ttl>)>, ViewError> {
+) -> Result<Option<OpenDocument>, ViewError> {
     let value = view.read(key, Projection::Full)?;
     if value.as_ref().is_some_and(is_collection) {
         return Ok(None);

@@ -1,15 +1,18 @@
 //! Compares a hash with a model, while savepoints and other commands get between its edits.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
 use kvstore_storage::Budget;
-use kvstore_types::{KeyRange, MediaType, Projection, RangeQuery, Ttl};
+use kvstore_types::{
+    Consistency, ForwardId, KeyRange, MediaType, Projection, RangeQuery, Receipt, Ttl,
+};
 use proptest::prelude::*;
 
 use super::{Columns, Hash, writes::EditScope};
 use crate::{
-    FieldTtl, TransactionValue, TransactionView, ViewError, ViewSource,
+    Caller, CommitRevisions, DeletionAudit, FieldTtl, TransactionValue, TransactionView, ViewError,
+    ViewSource,
     tests::{key, source, transact},
 };
 
@@ -216,4 +219,63 @@ async fn document_that_exceeds_the_commit_rolls_back_its_transaction() {
     assert_eq!(transact(&source, read).await.unwrap(), before);
     let other = transact(&source, |view| view.get(&key("other"), Projection::Header)).await;
     assert!(other.unwrap().is_none());
+}
+
+/// A follower that found the receipt in the log would acknowledge writes that were rolled back.
+#[tokio::test]
+async fn transaction_whose_document_is_rejected_leaves_no_receipt() {
+    let mut source = small_documents();
+    transact(&source, |view| Ok(set(view, 0, 20, 1))).await.unwrap();
+    let stored = source.store.read(&key("h"), Projection::Full, Consistency::Stale).await.unwrap();
+
+    source.written_bytes_max = 100;
+    let mut view = source.view(Caller::unrestricted(), 1);
+    view.insert(&key("h"), stored);
+    let run = view.run_transaction(Caller::unrestricted(), Instant::now(), None, |view| {
+        set(view, 20, 1, 2);
+        let id = ForwardId::new(1, 1, 1);
+        view.attach_receipt(Some(id), || Receipt::Response("OK".into()));
+        view.audit_on_commit(DeletionAudit::new(Caller::unrestricted(), None, "DEL", None));
+        view.report_revision_to(&CommitRevisions::default());
+        true
+    });
+
+    assert!(matches!(run, Err(ViewError::TooManyBytes(_))), "{run:?}");
+    let usage = view.take_usage();
+    assert!(
+        usage.receipt.is_none() && usage.audits.is_empty() && usage.revision_receiver.is_none()
+    );
+}
+
+#[tokio::test]
+async fn commands_that_keep_failing_do_not_page_a_document_again() {
+    let source = small_documents();
+    transact(&source, |view| Ok(set(view, 0, 20, 1))).await.unwrap();
+
+    let run = |view: &mut TransactionView| {
+        set(view, 20, 20, 2);
+        Ok([(); 3].map(|()| {
+            let read = |view: &mut TransactionView| view.get(&key("h"), Projection::Full);
+            assert!(
+                view.atomically(|view| read(view).and(Err::<(), _>(ViewError::WrongType))).is_err()
+            );
+            view.memory_bytes()
+        }))
+    };
+    let [first, second, third] = transact(&source, run).await.unwrap();
+    assert_eq!([second, third], [first; 2]);
+}
+
+#[tokio::test]
+async fn write_frees_the_parsed_form_of_the_old_value() {
+    let source = small_documents();
+    transact(&source, |view| Ok(set(view, 0, 20, 1))).await.unwrap();
+
+    let run = |view: &mut TransactionView| {
+        let budget = Budget::default();
+        Hash::open(view, key("h"), &budget)?;
+        assert!(budget.used() > 0);
+        view.delete(&key("h")).map(|()| budget.used())
+    };
+    assert_eq!(transact(&source, run).await.unwrap(), 0);
 }

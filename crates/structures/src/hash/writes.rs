@@ -1,5 +1,4 @@
-//! Changes the fields of a hash. Each write is atomic without a savepoint of its caller, and leaves the
-//! hash in the form that it then needs.
+//! Changes the fields of a hash. Each write is atomic without a savepoint of its caller.
 
 use std::sync::Arc;
 
@@ -126,7 +125,7 @@ fn edit_in_place<T, E: From<ViewError>>(
 
     let value = view.read(&key, Projection::Full)?;
     if value.as_ref().is_some_and(is_collection) {
-        return view.atomically(|view| {
+        return view.with_savepoint(|view| {
             let mut hash = Collection::open_for_write(view, key, CollectionKind::Hash)?;
             let result = command(&mut HashEditor::of_collection(&mut hash, view))?;
             hash.save(view)?;

@@ -167,6 +167,12 @@ impl CurrentTransaction {
         };
     }
 
+    pub(super) fn drop_attachments(&mut self) {
+        self.usage.receipt = None;
+        self.usage.audits.clear();
+        self.usage.revision_receiver = None;
+    }
+
     pub(super) fn report_revision_to(&mut self, revisions: &CommitRevisions) {
         self.usage.revision_receiver = Some(revisions.clone());
     }

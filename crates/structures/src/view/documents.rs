@@ -3,7 +3,7 @@
 //! with hundreds of fields would.
 //!
 //! An unchanged document is remembered together with the buffer that it was parsed from. It is only
-//! used while the key's value is that very buffer, so no write or rollback has to remove it.
+//! used while the key's value is that very buffer, so a rollback need not remove it.
 //!
 //! A changed document is *pending*, which means that it is the key's pending write. A later write
 //! replaces it and a rollback restores it, like any other value. It is serialized when something needs
@@ -11,7 +11,8 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, fast::RandomState};
+use indexmap::IndexSet;
 use kvstore_types::{Key, MediaType, Ttl};
 
 use super::{
@@ -24,7 +25,9 @@ use crate::{TransactionValue, ViewError, formats::document::HashDocument};
 pub(super) struct Documents {
     unchanged: HashMap<Key, Arc<HashDocument>>,
     /// The keys that have had a pending document in the running transaction.
-    edited: Vec<Key>,
+    edited: IndexSet<Key, RandomState>,
+    /// The key of each pending document that has been serialized, in the order in which that happened.
+    serialized: Vec<Key>,
 }
 
 impl TransactionView {
@@ -61,7 +64,7 @@ impl TransactionView {
 
         self.suppress_message(key)?;
         self.change(key, PendingWrite::Document(Box::new(pending)))?;
-        self.documents.get_or_insert_default().edited.push(key.clone());
+        self.documents.get_or_insert_default().edited.insert(key.clone());
         Ok(())
     }
 
@@ -94,10 +97,27 @@ impl TransactionView {
         Ok(self.slots.find_mut(key).and_then(KeySlot::pending_document_mut))
     }
 
-    /// Returns the keys that may have a pending document.
+    /// Returns one of the keys that may have a pending document.
     #[inline]
-    pub(crate) fn edited_documents(&self) -> &[Key] {
-        self.documents.as_ref().map_or(&[], |documents| &documents.edited)
+    pub(crate) fn edited_document(&self, index: usize) -> Option<&Key> {
+        self.documents.as_ref()?.edited.get_index(index)
+    }
+
+    pub(crate) fn record_serialization(&mut self, key: &Key) {
+        self.documents.get_or_insert_default().serialized.push(key.clone());
+    }
+
+    #[inline]
+    pub(crate) fn serialized_documents(&self) -> &[Key] {
+        self.documents.as_ref().map_or(&[], |documents| &documents.serialized)
+    }
+
+    /// Frees the memory of a document whose value is being replaced.
+    #[inline]
+    pub(super) fn forget_unchanged_document(&mut self, key: &Key) {
+        if let Some(documents) = &mut self.documents {
+            documents.unchanged.remove(key);
+        }
     }
 
     /// Frees the memory of the unchanged documents.

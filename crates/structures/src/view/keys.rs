@@ -201,6 +201,7 @@ impl TransactionView {
         let (index, _) = self.slot(key)?;
         self.slots.write(index, change, |written| self.limits.check_written(written))?;
         self.current.record_write();
+        self.forget_unchanged_document(key);
         Ok(())
     }
 

@@ -15,13 +15,13 @@ use kvstore_types::{
 };
 
 use super::{
-    error::ViewError,
     slots::{Slots, WrittenSize},
     source::ViewSource,
 };
 use crate::{
     ServiceError,
     limits::{MESSAGES_MAX, UNRESERVED_BYTES_MAX},
+    view_error::ViewError,
 };
 
 pub(super) struct ViewLimits {

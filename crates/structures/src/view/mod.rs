@@ -24,7 +24,6 @@ pub(crate) mod concurrent_reads;
 pub(crate) mod current;
 pub(crate) mod deletion_audit;
 mod documents;
-pub(crate) mod error;
 mod guessed_runs;
 pub(crate) mod guesses;
 mod hidden_entries;
@@ -46,7 +45,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use foldhash::HashSet;
 use kvstore_storage::{
-    ConfirmedTime, Destination, Reservation, StoreError, StoreSnapshot, TimeLimits,
+    ConfirmedTime, Destination, Reservation, Store, StoreError, StoreSnapshot, TimeLimits,
 };
 use kvstore_types::{BatchError, ForwardId, Item, Key, Mutation, Receipt, Timestamp, WriteBatch};
 use tokio::runtime::Handle;
@@ -54,7 +53,6 @@ use tokio::runtime::Handle;
 use self::{
     current::CurrentTransaction,
     documents::Documents,
-    error::ViewError,
     limits::ViewLimits,
     page_cache::{PageCache, committed_pages::CheckedPages},
     part_cache::PartCache,
@@ -72,6 +70,7 @@ use crate::{
     Caller, CollectionSettings, CommitRevisions, DeletionAudit, LongName, ServiceError,
     hidden::messages,
     limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
+    view_error::ViewError,
 };
 
 /// The number of bytes by which each step is assumed to enlarge the values.
@@ -289,7 +288,7 @@ impl TransactionView {
     }
 
     /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
-    /// This must be the last step of a transaction that succeeds.
+    /// The transaction must not write afterward. A rollback drops the response.
     pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {
         self.current.attach_receipt(id, receipt);
     }
@@ -311,7 +310,7 @@ impl TransactionView {
     ///
     /// # Errors
     /// Returns the error of `step`.
-    pub fn atomically<T, E>(
+    pub(crate) fn with_savepoint<T, E>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -401,17 +400,20 @@ impl TransactionView {
         self.reader.begin_transaction();
     }
 
-    /// Returns whether the view's commit would need several shards.
-    #[must_use]
-    pub fn spans_shards(&self) -> bool {
-        let store = self.reader.store();
-        if store.shards().is_none() {
-            return false;
-        }
+    pub(crate) const fn store(&self) -> &Arc<dyn Store> {
+        self.reader.store()
+    }
 
+    /// Returns the shards that the keys in the view and their long names need.
+    pub(crate) fn destination(&self) -> Destination {
         let names = self.name_writes();
         let keys = self.slots.iter().map(KeySlot::key).chain(names.iter().map(|item| &item.key));
-        store.destination_of(keys) == Destination::SeveralShards
+        self.store().destination_of(keys)
+    }
+
+    /// Drops what a transaction that has been rolled back has attached to the commit.
+    pub(crate) fn drop_attachments(&mut self) {
+        self.current.drop_attachments();
     }
 
     /// Lets the closure's error end the transaction without a check of its reads. The error must not

@@ -14,10 +14,7 @@ use kvstore_storage::{
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
 
-use super::{
-    error::ViewError,
-    guesses::{Guesses, Lookup},
-};
+use super::guesses::{Guesses, Lookup};
 use crate::{
     ServiceError,
     hidden::{
@@ -25,6 +22,7 @@ use crate::{
         visible_page::{PageSource, read_page_from},
     },
     limits::{AWAITED_PARTS_MAX, INLINE_READ_BYTES_MAX, SLOW_READS_BEFORE_PREFETCH},
+    view_error::ViewError,
 };
 
 type Entries = ReservedRead<Vec<Option<Entry>>>;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use kvstore_storage::{
     EngineError, KeyTurn, OpenError, RejectionReason, ReservedRead, ResponseReservation, Shards,
-    StoreError, limits::STORE_LOCK_KEYS_MAX,
+    StoreError, limits::TURN_KEYS_MAX,
 };
 use kvstore_types::{Entry, Key, Outcome, Projection, WriteBatch};
 use tokio::{sync::watch, time::sleep};
@@ -103,7 +103,7 @@ impl Router {
     /// Locks the keys on the coordinator and then on their shards, because other nodes may write them
     /// in either way.
     pub(crate) async fn lock_keys(&self, keys: &[Key]) -> Option<Box<dyn KeyTurn>> {
-        let keys = keys.get(..STORE_LOCK_KEYS_MAX).unwrap_or(keys);
+        let keys = keys.get(..TURN_KEYS_MAX).unwrap_or(keys);
         let parts = self.split_by_shard(keys).ok()?;
 
         let mut locks = vec![self.coordinator.key_locks.acquire(keys).await?];

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::{KeyTurn, limits::STORE_LOCK_KEYS_MAX};
+use kvstore_storage::{KeyTurn, limits::TURN_KEYS_MAX};
 use kvstore_types::{Key, WriteBatch};
 use parking_lot::Mutex;
 use tokio::{
@@ -71,7 +71,7 @@ impl KeyLocks {
     /// Waits for a lock on the first keys. Returns `None` if no connection can be spared or the wait
     /// fails, because the caller can write without the lock.
     pub(crate) async fn acquire(self: &Arc<Self>, keys: &[Key]) -> Option<Box<dyn KeyTurn>> {
-        let mut ids: Vec<_> = keys.iter().take(STORE_LOCK_KEYS_MAX).map(lock_id).collect();
+        let mut ids: Vec<_> = keys.iter().take(TURN_KEYS_MAX).map(lock_id).collect();
         ids.push(ANY_KEY);
         ids.sort_unstable();
         ids.dedup();

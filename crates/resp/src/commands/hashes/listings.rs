@@ -61,7 +61,7 @@ pub(crate) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         if options.pattern.matches_with_deadline(&field, found.deadline)? {
             found.push(field)?;
             if options.has_values {
-                found.push(value)?;
+                found.push(value())?;
             }
         }
         Ok::<_, CommandError>(())

@@ -210,9 +210,11 @@ impl Client {
     fn new(data: &Arc<Mutex<Data>>, distance: Distance, pauses: Arc<Pauses>) -> Self {
         let store = Arc::new(PausedStore { data: Arc::clone(data), distance, pauses });
         let limits = ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() };
-        let mut collections = CollectionSettings::default();
-        collections.hash_document_bytes_max = 256;
-        collections.page_bytes = 256;
+        let collections = CollectionSettings {
+            hash_document_bytes_max: 256,
+            page_bytes: 256,
+            ..CollectionSettings::default()
+        };
         let service = Service::new(store, Budget::new(1 << 30), limits);
 
         let service = service.with_collection_settings(collections);

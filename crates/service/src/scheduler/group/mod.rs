@@ -147,7 +147,7 @@ impl TransactionGroup {
     async fn take_turn(&mut self) {
         let has_turn =
             self.turn.acquire(&*self.scheduler.views.store, &mut self.transactions).await;
-        if has_turn {
+        if has_turn && !self.scheduler.views.store.capabilities().local_data {
             // The keys now stay unchanged without a snapshot, on which scripts could not guess.
             self.source = ReadSource::Store;
         }

@@ -1,8 +1,12 @@
 //! Asks the store for this node's [turn](KeyTurn) on keys that have conflicted. A group's own locks
 //! only exclude the transactions of this node, so other nodes could cause a conflict in every attempt.
+//!
+//! A group asks after the first conflict of a write, and after the second one of a read. PostgreSQL locks
+//! the changed keys. A follower borrows the leader's locks for all keys of a write. A leader and a single
+//! node grant no turn, because all other writes already wait at their write gate.
 
 use foldhash::HashSet;
-use kvstore_storage::{BusyKeys, KeyTurn, Store, limits::STORE_LOCK_KEYS_MAX};
+use kvstore_storage::{BusyKeys, KeyTurn, Store, limits::TURN_KEYS_MAX};
 use kvstore_types::Key;
 
 use super::declared_keys::declared_keys;
@@ -36,14 +40,14 @@ impl Turn {
             keys.extend(changed_keys);
         }
         keys.append(&mut self.keys);
-        keys.truncate(STORE_LOCK_KEYS_MAX);
+        keys.truncate(TURN_KEYS_MAX);
         self.keys = keys;
 
         // End the turn, because the next request would wait for it.
         self.held = None;
     }
 
-    /// Returns whether this node has the turn.
+    /// Returns whether the store has granted a turn, which may have timed out since.
     pub(super) async fn acquire(
         &mut self,
         store: &dyn Store,

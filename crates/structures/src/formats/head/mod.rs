@@ -114,7 +114,7 @@ impl CollectionHead {
     pub(crate) const EMPTY: Self =
         Self { body: HeadBody::EMPTY, last_key: 0, groups: None, reminder: ReminderState::Unused };
 
-    pub fn len(&self) -> u64 {
+    pub fn element_count(&self) -> u64 {
         self.body.len()
     }
 

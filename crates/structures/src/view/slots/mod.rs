@@ -397,6 +397,7 @@ impl KeySlot {
             PendingWrite::Unchanged => Mutation::Check,
             PendingWrite::Delete => Mutation::Delete,
             PendingWrite::Put(value) => put(value),
+            // A transaction serializes its documents when it ends, so this is only a safeguard.
             PendingWrite::Document(pending) => {
                 put(TransactionValue { bytes: pending.document.to_json(), ..pending.header })
             }

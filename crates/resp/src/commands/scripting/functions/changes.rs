@@ -80,11 +80,11 @@ fn evaluate(
 ) -> Result<FunctionLibrary, CommandError> {
     let compiled = lua::compile_library(code)?;
 
-    let mut library = FunctionLibrary::default();
-    library.name = name.to_owned();
-    library.code = code.to_owned();
-    library.functions = lua::registered_functions(context, &compiled)?;
-    Ok(library)
+    Ok(FunctionLibrary {
+        name: name.to_owned(),
+        code: code.to_owned(),
+        functions: lua::registered_functions(context, &compiled)?,
+    })
 }
 
 /// Stores new libraries in place of those with the same names.
