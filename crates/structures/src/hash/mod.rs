@@ -20,12 +20,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::Budget;
-use kvstore_types::{CollectionKind, Key, Projection, Ttl, limits::INLINE_VALUE_BYTES_MAX};
+use kvstore_types::{CollectionKind, Key, Projection, Ttl};
 
 use self::conversion::serialize_all;
 use crate::{
     Collection, Element, FieldExpiry, MemberUse, TransactionValue, TransactionView, ViewError,
-    formats::document::{HashDocument, text::FieldText},
+    formats::document::HashDocument,
 };
 
 /// A hash that a transaction has opened for reading. A missing key is an empty hash, and an expired
@@ -104,7 +104,7 @@ impl Hash {
         field: &[u8],
     ) -> Result<Option<Bytes>, ViewError> {
         Ok(match &self.0 {
-            Form::Document(document) => document.get(field).map(|text| detach(document, text)),
+            Form::Document(document) => document.get(field).map(|text| document.detach(text)),
             Form::Collection(collection) => {
                 collection.field(view, field)?.map(|value| Bytes::copy_from_slice(&value))
             }
@@ -154,7 +154,7 @@ impl Hash {
             Form::Collection(collection) => collection,
             Form::Document(document) => {
                 let mut texts = document.pairs().flat_map(|pair| columns.select(pair));
-                return texts.try_for_each(|text| visit(detach(document, text)));
+                return texts.try_for_each(|text| visit(document.detach(text)));
             }
         };
 
@@ -181,7 +181,7 @@ impl Hash {
                 let pairs: Vec<_> = document.pairs().collect();
                 let chosen = positions.iter().filter_map(|position| pairs.get(*position as usize));
                 let mut texts = chosen.flat_map(|pair| columns.select(*pair));
-                return texts.try_for_each(|text| visit(detach(document, text)));
+                return texts.try_for_each(|text| visit(document.detach(text)));
             }
         };
 
@@ -208,7 +208,7 @@ impl Hash {
             Form::Collection(collection) => collection,
             Form::Document(document) => {
                 for [name, value] in document.pairs() {
-                    visit(detach(document, name), &|| detach(document, value))?;
+                    visit(document.detach(name), &|| document.detach(value))?;
                 }
                 return Ok(0);
             }
@@ -279,12 +279,6 @@ fn parse(
         }
         parsed => parsed,
     }
-}
-
-/// A large document keeps its memory reservation for as long as a slice of it exists. A small one has
-/// no reservation, so its strings are copied.
-fn detach(document: &HashDocument, text: FieldText<'_>) -> Bytes {
-    text.to_bytes(document.source().len() > INLINE_VALUE_BYTES_MAX)
 }
 
 fn visit_columns<E>(

@@ -3,7 +3,7 @@
 //! its type until it is overwritten.
 //!
 //! A [`HashDocument`] is the parsed form. It works directly on the stored text for as long as it can
-//! ([`PlainHash`]), and builds a map of the fields otherwise ([`HashIndex`]).
+//! ([`PlainHash`]), and builds a table of the fields otherwise ([`HashIndex`]).
 
 mod index;
 mod plain;
@@ -11,7 +11,10 @@ pub(crate) mod text;
 
 use bytes::Bytes;
 use kvstore_storage::{Budget, RejectionReason, Reservation};
-use kvstore_types::{escape, limits::JSON_NUMBER_CHARS_MAX};
+use kvstore_types::{
+    escape,
+    limits::{INLINE_VALUE_BYTES_MAX, JSON_NUMBER_CHARS_MAX},
+};
 
 use self::{
     index::{FIELD_BYTES, HashIndex},
@@ -142,36 +145,34 @@ impl HashDocument {
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<FieldText<'_>> {
         let name = escape::to_text(field);
-        match &self.form {
-            HashForm::Plain(plain) => {
-                let json = plain.get(name.as_bytes())?;
-                Some(FieldText::Value { json, buffer: &plain.json })
-            }
-            HashForm::Indexed(index) => {
-                let json = index.get(name.as_bytes())?;
-                Some(FieldText::Value { json, buffer: json })
-            }
-        }
+        let json = match &self.form {
+            HashForm::Plain(plain) => plain.get(name.as_bytes()),
+            HashForm::Indexed(index) => index.get(name.as_bytes()),
+        };
+        json.map(FieldText::Value)
     }
 
     /// Returns the names and values in insertion order.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = [FieldText<'_>; 2]> {
-        use FieldText::{Name, Value};
         // The two forms have different iterator types, so both are chained, and one is empty.
         let (plain, index) = match &self.form {
             HashForm::Plain(plain) => (Some(plain), None),
             HashForm::Indexed(index) => (None, Some(index)),
         };
 
-        let plain_pairs = plain.into_iter().flat_map(|plain| {
-            let buffer = &plain.json;
-            plain.pairs().map(move |(name, json)| [Name { name, buffer }, Value { json, buffer }])
-        });
-        let indexed_pairs = index
-            .into_iter()
-            .flat_map(HashIndex::pairs)
-            .map(|(name, json)| [Name { name, buffer: name }, Value { json, buffer: json }]);
-        plain_pairs.chain(indexed_pairs)
+        let plain_pairs = plain.into_iter().flat_map(PlainHash::pairs);
+        let pairs = plain_pairs.chain(index.into_iter().flat_map(HashIndex::pairs));
+        pairs.map(|(name, json)| [FieldText::Name(name), FieldText::Value(json)])
+    }
+
+    /// Returns the bytes that a client sees, for a reply. A large document keeps its memory reservation
+    /// for as long as a slice of it exists. A small one has no reservation, so its strings are copied.
+    pub(crate) fn detach(&self, text: FieldText<'_>) -> Bytes {
+        let bytes = text.bytes();
+        match self.source.subslice_range(&bytes) {
+            Some(range) if self.source.len() > INLINE_VALUE_BYTES_MAX => self.source.slice(range),
+            _ => bytes.into_owned().into(),
+        }
     }
 
     /// Returns whether all values are plain strings. A collection stores only strings, so only such
@@ -189,8 +190,8 @@ impl HashDocument {
     /// Stores the result of an increment. A JSON number stays a number.
     pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
         let is_json_number = match self.get(field) {
-            Some(FieldText::Value { json, .. }) => !json.starts_with(b"\""),
-            Some(FieldText::Name { .. }) | None => false,
+            Some(FieldText::Value(json)) => !json.starts_with(b"\""),
+            Some(FieldText::Name(_)) | None => false,
         };
 
         if is_json_number {
@@ -218,7 +219,7 @@ impl HashDocument {
         }
 
         self.added_bytes += name.len() + json.len();
-        self.edit_index(|index| index.insert(name.into_owned().into(), json.into()))
+        self.edit_index(|index| index.insert(name.as_bytes(), json.as_bytes()))
     }
 
     /// Removes a field and returns whether it existed.

@@ -5,22 +5,21 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use kvstore_types::escape;
 
-/// The name or the value of a field, in its stored form, with the buffer that contains it.
+/// The name or the value of a field, in its stored form.
 #[derive(Clone, Copy)]
 pub(crate) enum FieldText<'a> {
-    Name { name: &'a [u8], buffer: &'a Bytes },
-    Value { json: &'a [u8], buffer: &'a Bytes },
+    Name(&'a [u8]),
+    Value(&'a [u8]),
 }
 
 impl<'a> FieldText<'a> {
     /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
-            Self::Name { name, .. } => String::from_utf8_lossy(name),
-            Self::Value { json, .. } => match unquote(json) {
+            Self::Name(name) => String::from_utf8_lossy(name),
+            Self::Value(json) => match unquote(json) {
                 Some(text) => text,
                 None => return Cow::Borrowed(json),
             },
@@ -32,22 +31,11 @@ impl<'a> FieldText<'a> {
         }
     }
 
-    /// Like [`Self::bytes`]. With `may_slice`, the result can be a slice of the document.
-    pub(crate) fn to_bytes(self, may_slice: bool) -> Bytes {
-        let (Self::Name { buffer, .. } | Self::Value { buffer, .. }) = self;
-        match self.bytes() {
-            Cow::Borrowed(bytes) if may_slice => buffer.slice_ref(bytes),
-            bytes => bytes.into_owned().into(),
-        }
-    }
-
     /// Returns whether this is a string that the conversion to bytes and back leaves unchanged.
     pub(super) fn is_plain_string(self) -> bool {
         match self {
-            Self::Name { name, .. } => survives_round_trip(&String::from_utf8_lossy(name)),
-            Self::Value { json, .. } => {
-                unquote(json).is_some_and(|text| survives_round_trip(&text))
-            }
+            Self::Name(name) => survives_round_trip(&String::from_utf8_lossy(name)),
+            Self::Value(json) => unquote(json).is_some_and(|text| survives_round_trip(&text)),
         }
     }
 }
