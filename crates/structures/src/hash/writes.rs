@@ -24,7 +24,7 @@ const ESCAPED_BYTES_MAX: usize = 6;
 /// Each string in JSON needs quotes and a separator.
 const STRING_OVERHEAD_BYTES: usize = 3;
 
-/// What an edit may do besides removing fields and their TTLs. This decides which form the hash needs.
+/// The changes of an edit, apart from removing fields and TTLs. They decide which form the hash needs.
 #[derive(Clone, Copy)]
 pub enum EditScope<'a> {
     /// It may store these names and values, and the result of one increment.
