@@ -34,7 +34,7 @@
 //! 2. If that is the head of a collection, it takes the steps of `ZADD` with [`Collection::set_field`].
 //! 3. Otherwise it parses the JSON object, and sets the fields there. If the key was missing or its value
 //!    very small, the object is written back at once. Otherwise it stays parsed in the view, where the
-//!    next command finds it. A field that is large by itself makes the hash a collection right away.
+//!    next command finds it. One very long name or value makes the hash a collection right away.
 //! 4. [`TransactionView::run_transaction`] finally serializes that object, or converts it to a
 //!    collection if it has become large.
 

@@ -26,7 +26,7 @@ impl Turn {
         mut changed_keys: HashSet<Key>,
         transactions: &[BoxedTransaction],
     ) {
-        // A write that was under way when the turn was granted can still cause one conflict.
+        // A write that was in flight when the turn was granted can still cause one conflict.
         if let Some(turn) = &self.held
             && changed_keys.iter().any(|key| turn.covers(key))
         {
