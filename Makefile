@@ -60,7 +60,7 @@ deps-system: ## Install the dependencies of the other tests and the benchmarks
 	@scripts/install-packages.sh system
 	@scripts/build-rocksdb.sh
 
-deps-redis-8: deps-test ## Install Redis 8 with micromamba, for the tests that compare field TTLs with it
+deps-redis-8: deps-test ## Install Redis 8 and Valkey with micromamba, for the tests of field TTLs and imports
 	@scripts/install-packages.sh redis
 
 root-access:

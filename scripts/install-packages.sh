@@ -4,7 +4,7 @@
 # Usage: scripts/install-packages.sh [lint|system|redis|queues|generators]
 #   lint    the linters and type checkers for `make lint`, and cargo-deny
 #   system  the packages for `make test-system`, the tortures and the benchmarks
-#   redis   Redis 8 for `make test-system` and `make test-redis`, which needs micromamba
+#   redis   Redis 8 and Valkey for `make test-system` and `make test-redis`, which needs micromamba
 #   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
 #   generators  the client generators for `make test-generators`, and .NET, which needs micromamba
 set -euo pipefail
@@ -114,6 +114,7 @@ case ${1:-system} in
         ;;
     redis)
         start redis-8 from_conda_forge "$root/tools/testkit/src/redis-conda.txt"
+        start valkey from_conda_forge "$root/tools/testkit/src/valkey-conda.txt"
         ;;
     queues)
         start queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps

@@ -31,7 +31,7 @@ pub use fitting::{AppendTarget, ItemsRequest, is_body_too_large, send_items};
 pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};
 pub use import::{
     ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
-    OpenedSource, RowOptions,
+    OpenedSource, RowOptions, SourceChanges,
 };
 pub use json::explain_syntax_error;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};

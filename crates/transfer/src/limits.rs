@@ -75,6 +75,22 @@ pub(crate) const EXPORT_SUSPECT_DEADLINES_MAX: usize = 10_000;
 pub(crate) const REDIS_FETCH_BYTES: usize = 4 << 20;
 /// The maximum number of elements that one request asks Redis for.
 pub(crate) const REDIS_PAGE_ELEMENTS_MAX: usize = 10_000;
+/// The number of keys that one SCAN asks for, and that are copied together.
+pub(crate) const REDIS_KEYS_PER_PAGE: usize = 1_000;
+/// The memory for the names of the keys that have changed in Redis and are not yet copied or compared.
+pub(crate) const REDIS_CHANGED_NAMES_BYTES_MAX: usize = 256 << 20;
+/// The memory that such a name needs besides its bytes.
+pub(crate) const REDIS_CHANGED_NAME_OVERHEAD_BYTES: usize = 64;
+/// The size above which an import moves the fingerprints of its keys to a temporary file.
+pub(crate) const REDIS_COPY_LOG_MEMORY_BYTES_MAX: usize = 16 << 20;
+/// The number of keys of a database that are read again to notice that it was flushed or swapped.
+pub(crate) const REDIS_WITNESSES_MAX: usize = 100;
+/// The last pass uses no larger collection for that, because it would lengthen the pause.
+pub(crate) const REDIS_WITNESS_ELEMENTS_MAX: u32 = 100;
+/// How often the last pass counts the keys of Redis before it lists them instead.
+pub(crate) const REDIS_COUNT_ATTEMPTS_MAX: u32 = 5;
+/// An import that follows Redis ends if more passes than this fail in a row.
+pub(crate) const REDIS_FAILED_PASSES_MAX: u32 = 10;
 /// The maximum number of attempts to import a Redis list that keeps changing.
 pub(crate) const REDIS_LIST_ATTEMPTS_MAX: u32 = 3;
 /// If the clock of Redis differs from the local one by more than this, an import copies TTLs

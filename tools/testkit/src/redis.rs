@@ -57,6 +57,15 @@ impl RedisServer {
         Self::start_program(program.display().to_string(), arguments)
     }
 
+    /// Like [`Self::start`], but runs Valkey.
+    ///
+    /// # Errors
+    /// Returns an error if `make deps-redis-8` has not installed it, or if it fails to start.
+    pub fn start_valkey(arguments: &[&str]) -> Result<Self> {
+        let program = installed_packages("valkey")?.join("bin/valkey-server");
+        Self::start_program(program.display().to_string(), arguments)
+    }
+
     fn start_program(program: String, arguments: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-redis-").tempdir()?.keep();
         let arguments = arguments.iter().map(ToString::to_string).collect();

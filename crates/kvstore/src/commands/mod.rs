@@ -202,6 +202,7 @@ impl Cli {
         let interruption = match &self.command {
             // These commands have their own signal handlers.
             CliSubcommand::Serve(_) | CliSubcommand::Bench(_) => return None,
+            CliSubcommand::Import(command) if command.follow => return None,
             CliSubcommand::Backup(_) => {
                 Interruption::new("the backup", "the partial backup was removed")
             }

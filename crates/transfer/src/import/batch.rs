@@ -1,6 +1,7 @@
 //! The batches and other messages that the reader thread of an import passes to the sender.
 
 use kvstore_client::EncodedItems;
+use tokio::sync::oneshot;
 
 use super::{
     record::append::AppendRequest,
@@ -60,6 +61,8 @@ pub(super) enum ReaderMessage {
     },
     /// A notice for the user.
     Note(String),
+    /// Asks for a reply once all earlier batches are stored.
+    Barrier(oneshot::Sender<()>),
     /// The source was read completely, or reading failed.
     End(anyhow::Result<ImportTotals>),
 }

@@ -53,6 +53,7 @@ pub(super) async fn run(
                 }
             }
             ReaderMessage::Note(text) => progress.message_sink().show(&text),
+            ReaderMessage::Barrier(reply) => reply.send(()).unwrap_or_default(),
             ReaderMessage::End(ended) => result = ended,
         }
     }

@@ -35,7 +35,7 @@ mod table;
 
 use std::{
     io::{self, Read},
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
 };
 
 use anyhow::Context;
@@ -56,6 +56,7 @@ use self::{
 pub use self::{
     format::ImportFormat,
     options::{ImportOptions, OpenedSource},
+    redis::SourceChanges,
     rows::options::RowOptions,
     sender::{error::ImportBatchError, main_loop::ImportOutcome},
     state::ImportTotals,
@@ -69,6 +70,8 @@ pub struct ImportReport {
     pub stored_totals: ImportTotals,
     /// Whether a state file exists from which the import can be resumed.
     pub can_resume: bool,
+    /// Describes a change of a Redis server that the copy may have missed.
+    pub missed_change: Option<String>,
 }
 
 impl ImportOptions {
@@ -139,8 +142,14 @@ impl ImportOptions {
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
             BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
+        let server = source.redis_server();
+        let finish =
+            server.filter(|server| server.is_followed()).map(|server| server.finish.clone());
+        let missed_change = server.map(|server| Arc::clone(&server.missed_change));
+
         source.start(self.with_metadata, self.rows.clone(), large_lines, batcher)?;
-        let outcome = batch_sender.run(receiver, frontend).await;
+        let outcome = batch_sender.run(receiver, finish, frontend).await;
+        let missed_change = missed_change.and_then(|change| change.get().cloned());
 
         let is_done = matches!(outcome, Ok(ImportOutcome::Done(_)));
         let has_progress = is_resumed || !batch_sender.has_sent_nothing();
@@ -149,7 +158,12 @@ impl ImportOptions {
             file.remove();
         }
 
-        Ok(ImportReport { outcome, stored_totals: batch_sender.totals(), can_resume })
+        Ok(ImportReport {
+            outcome,
+            stored_totals: batch_sender.totals(),
+            can_resume,
+            missed_change,
+        })
     }
 
     /// Reads the part of the input that an interrupted import has stored, without consuming it. The

@@ -12,7 +12,7 @@ use super::{
     detect::detect_format,
     format::ImportFormat,
     input::{ImportInput, nothing_stored},
-    redis::{self, KeySelection, RedisDumpFormat, RedisSource},
+    redis::{self, KeySelection, RedisDumpFormat, RedisLogin, RedisSource, SourceChanges},
     rows::options::RowOptions,
     source::ImportSource,
 };
@@ -35,6 +35,8 @@ pub struct ImportOptions {
     pub from_redis: Option<String>,
     /// The password for that server, if it needs one and the URL has none.
     pub redis_password: Option<String>,
+    /// What to do about the writes that this server receives during the import.
+    pub source_changes: SourceChanges,
     /// A glob pattern that selects the keys of a Redis server or dump.
     pub pattern: Option<String>,
     /// Additional certificates to trust when connecting to Redis.
@@ -100,14 +102,16 @@ impl ImportOptions {
     }
 
     fn connect_to_redis(&self, url: &str) -> anyhow::Result<RedisSource> {
-        let url = url.to_owned();
-        let password = self.redis_password.clone();
-        let ca_file = self.ca_file.clone();
+        let login = RedisLogin {
+            url: url.to_owned(),
+            password: self.redis_password.clone(),
+            ca_file: self.ca_file.clone(),
+        };
+        let pattern = self.pattern.clone();
+        let changes = self.source_changes;
 
         // Connect on a separate thread, because the connection uses blocking I/O.
-        let connecting = std::thread::spawn(move || {
-            RedisSource::connect(&url, password.as_deref(), ca_file.as_deref())
-        });
+        let connecting = std::thread::spawn(move || RedisSource::connect(login, pattern, changes));
         connecting.join().map_err(|_| anyhow!("the thread that connects to Redis panicked"))?
     }
 

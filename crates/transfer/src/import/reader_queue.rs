@@ -5,7 +5,10 @@
 
 use tokio::{
     runtime::Handle,
-    sync::mpsc::{self, Receiver, Sender},
+    sync::{
+        mpsc::{self, Receiver, Sender},
+        oneshot,
+    },
 };
 
 use super::batch::ReaderMessage;
@@ -33,6 +36,18 @@ impl ReaderQueue {
     /// Returns a queue for a pass over the input that stores nothing.
     pub(super) fn discarding() -> Self {
         Self { sender: None, runtime: Handle::current() }
+    }
+
+    /// Like [`Self::discarding`], but may be called outside the runtime.
+    pub(super) fn to_discarding(&self) -> Self {
+        Self { sender: None, runtime: self.runtime.clone() }
+    }
+
+    /// Blocks until all batches that were sent have been stored.
+    pub(super) fn wait_until_stored(&self) -> Result<(), ImportStopped> {
+        let (reply, stored) = oneshot::channel();
+        self.send(ReaderMessage::Barrier(reply))?;
+        stored.blocking_recv().map_err(|_| ImportStopped)
     }
 
     /// Blocks until the queue has capacity for the message.

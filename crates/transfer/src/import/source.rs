@@ -34,6 +34,10 @@ impl ImportSource {
         matches!(self, Self::Input(_, DetectedFormat::Lines))
     }
 
+    pub(super) fn redis_server(&self) -> Option<&RedisSource> {
+        if let Self::Redis(server, _) = self { Some(server) } else { None }
+    }
+
     /// Returns the size of the source, if it is known.
     pub(super) fn total(&self) -> ProgressTotal {
         match self {
@@ -100,7 +104,7 @@ impl ImportSource {
             Self::RedisDump(input, format, selection) => {
                 redis::read_dump(input.reader(), format, selection, batcher)?;
             }
-            Self::Redis(redis, selection) => redis.read(selection, batcher)?,
+            Self::Redis(redis, selection) => redis::read_server(redis, selection, batcher)?,
         }
 
         if matches!(batcher.totals, ImportTotals { entries: 0, skipped: 0, expired: 0, .. }) {

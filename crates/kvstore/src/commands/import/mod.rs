@@ -10,7 +10,7 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
-use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals};
+use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals, SourceChanges};
 
 use self::row_args::RowArgs;
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
@@ -86,6 +86,21 @@ pub(super) struct ImportCommand {
     /// `--skip-invalid` to avoid that exit code.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
+
+    /// Keep copying the keys that change in Redis, until you press Ctrl-C
+    ///
+    /// The import also copies deletions and changed TTLs, and it prints its backlog. Stop the programs
+    /// that write to Redis, and then press Ctrl-C or send SIGTERM. The import makes a last pass, and
+    /// exits with code 0 if the copy is complete. A second signal aborts it.
+    #[arg(long, requires = "from_redis", conflicts_with_all = ["file", "dry_run"], help_heading = "Input options")]
+    pub(super) follow: bool,
+
+    /// Accept a copy that may be outdated because Redis changes during the import
+    ///
+    /// Without this flag, such an import exits with code 2. With `--follow`, only the changes after
+    /// Ctrl-C count.
+    #[arg(long, requires = "from_redis", conflicts_with = "file", help_heading = "Input options")]
+    allow_changes: bool,
 
     /// Import only the keys of a Redis server or dump that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN", help_heading = "Input options")]
@@ -164,6 +179,9 @@ enum ImportFormatArg {
     Mysql,
 }
 
+/// Another import would not delete the copies of the keys that Redis has lost in the meantime.
+const START_OVER: &str = "delete the copied keys before you run the import again";
+
 impl ImportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         if let Some(url) = &self.from_redis {
@@ -203,6 +221,7 @@ impl ImportCommand {
             detects_documents: self.parses_json_strings,
             from_redis: self.from_redis.clone(),
             redis_password: settings::variable("REDISCLI_AUTH"),
+            source_changes: self.source_changes(),
             pattern: self.pattern.clone(),
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,
@@ -213,6 +232,16 @@ impl ImportCommand {
         }
     }
 
+    fn source_changes(&self) -> SourceChanges {
+        if self.follow {
+            SourceChanges::Follow { retry_for: self.retry_args.duration() }
+        } else if self.allow_changes || self.dry_run {
+            SourceChanges::Ignore
+        } else {
+            SourceChanges::Detect
+        }
+    }
+
     const fn is_success(&self, totals: &ImportTotals) -> bool {
         totals.skipped == 0 || self.skip_invalid
     }
@@ -220,12 +249,20 @@ impl ImportCommand {
     fn finish(&self, report: ImportReport) -> anyhow::Result<Exit> {
         let retry_hint = if report.can_resume {
             "to continue, run the same command with --resume"
+        } else if self.follow {
+            START_OVER
         } else {
             "it is safe to run the import again"
         };
 
         match report.outcome {
-            Ok(ImportOutcome::Done(totals)) => self.report_done(totals),
+            Ok(ImportOutcome::Done(totals)) => {
+                let exit = self.report_done(totals)?;
+                match report.missed_change {
+                    Some(change) if !self.allow_changes => self.report_change(&change),
+                    _ => Ok(exit),
+                }
+            }
             Ok(ImportOutcome::Interrupted(totals)) => self.report_interrupted(totals, retry_hint),
             Err(error) => {
                 let error = explain_transfer(error);
@@ -256,6 +293,21 @@ impl ImportCommand {
         writeln!(
             io::stderr(),
             "some of the input could not be stored; use --skip-invalid to ignore such entries"
+        )?;
+        Ok(Exit::Error)
+    }
+
+    fn report_change(&self, change: &str) -> anyhow::Result<Exit> {
+        let (period, remedy) = if self.follow {
+            ("the last pass", "stop all programs that write to Redis before you press Ctrl-C")
+        } else {
+            ("the import", "stop the programs that write to Redis or use --follow")
+        };
+
+        writeln!(
+            io::stderr(),
+            "the copy may differ from Redis, because {change} during {period}; {START_OVER}, and \
+             then {remedy}. To accept such changes, use --allow-changes"
         )?;
         Ok(Exit::Error)
     }

@@ -21,6 +21,7 @@ mod import_metadata;
 mod import_resume;
 mod interrupted;
 mod redis_exact_imports;
+mod redis_follow;
 mod redis_fork_dumps;
 mod redis_import_reports;
 mod redis_migration;

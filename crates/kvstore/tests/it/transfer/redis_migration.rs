@@ -39,54 +39,54 @@ impl RealRedis {
         assert_eq!(self.wire.query("SAVE"), "+OK");
         self.dir.path().join("dump.rdb").to_str().expect("UTF-8").to_owned()
     }
+}
 
-    /// Fills three databases with small and large values of every type.
-    fn fill(&mut self) {
-        let mut commands: Vec<CommandArgs> = Vec::new();
-        let mut add = |words: &[&[u8]]| commands.push(words.iter().map(|w| w.to_vec()).collect());
-        let odd: [&[u8]; 5] = [b"\xff\x00", b"", b"\"\\\r\n", "\u{10FE80}é".as_bytes(), b"17"];
-        for (database, large) in [("0", 2_500), ("1", 150), ("15", 33)] {
-            add(&[b"SELECT", database.as_bytes()]);
-            add(&[b"SET", b"same name", database.as_bytes()]);
-            add(&[b"SET", b"json", b"{\"a\": 1}"]);
-            let scores = ["-inf", "0.1", "0.1", "1e300", "-3"].map(str::as_bytes);
-            for (index, (bytes, score)) in odd.into_iter().zip(scores).enumerate() {
-                add(&[b"SET", &[b"id:", bytes].concat(), bytes]);
-                add(&[b"RPUSH", b"list\x81", bytes, bytes]);
-                add(&[b"SADD", b"set\x81", bytes]);
-                add(&[b"ZADD", b"zset\x81", score, bytes]);
-                add(&[b"HSET", b"hash\x81", bytes, bytes]);
-                add(&[b"XADD", b"stream\x81", format!("5-{index}").as_bytes(), bytes, bytes]);
-            }
-            for number in 0..large {
-                let member = [format!("member {number:020}").as_bytes(), b"\xfe"].concat();
-                let score = (f64::from(number % 70) / 7.0).to_string();
-                add(&[b"RPUSH", b"large list", &member]);
-                add(&[b"SADD", b"large set", &member]);
-                add(&[b"ZADD", b"large zset", score.as_bytes(), &member]);
-                add(&[b"HSET", b"large hash", &member, &member]);
-                add(&[b"XADD", b"large stream", format!("{number}-1").as_bytes(), b"f", &member]);
-            }
-            add(&[b"RPUSH", b"wide list", &[b'a'; 700_000], &[0xff; 700_000], b"c"]);
-            for stream in [&b"stream\x81"[..], b"large stream", b"empty stream"] {
-                add(&[b"XADD", stream, b"9000-5", b"deleted", b"entry"]);
-                add(&[b"XDEL", stream, b"9000-5"]);
-            }
-            for name in [&b"id:17"[..], b"hash\x81", b"zset\x81", b"large list", b"large hash"] {
-                add(&[b"PEXPIREAT", name, b"4102444800123"]);
-            }
+/// Fills three databases with small and large values of every type.
+pub(super) fn fill(wire: &mut RespClient) {
+    let mut commands: Vec<CommandArgs> = Vec::new();
+    let mut add = |words: &[&[u8]]| commands.push(words.iter().map(|w| w.to_vec()).collect());
+    let odd: [&[u8]; 5] = [b"\xff\x00", b"", b"\"\\\r\n", "\u{10FE80}é".as_bytes(), b"17"];
+    for (database, large) in [("0", 2_500), ("1", 150), ("15", 33)] {
+        add(&[b"SELECT", database.as_bytes()]);
+        add(&[b"SET", b"same name", database.as_bytes()]);
+        add(&[b"SET", b"json", b"{\"a\": 1}"]);
+        let scores = ["-inf", "0.1", "0.1", "1e300", "-3"].map(str::as_bytes);
+        for (index, (bytes, score)) in odd.into_iter().zip(scores).enumerate() {
+            add(&[b"SET", &[b"id:", bytes].concat(), bytes]);
+            add(&[b"RPUSH", b"list\x81", bytes, bytes]);
+            add(&[b"SADD", b"set\x81", bytes]);
+            add(&[b"ZADD", b"zset\x81", score, bytes]);
+            add(&[b"HSET", b"hash\x81", bytes, bytes]);
+            add(&[b"XADD", b"stream\x81", format!("5-{index}").as_bytes(), bytes, bytes]);
         }
-        for chunk in commands.chunks(1_000) {
-            let replies = self.wire.pipeline(chunk).expect("replies");
-            assert!(!replies.iter().any(|reply| matches!(reply, WireReply::Line('-', _))));
+        for number in 0..large {
+            let member = [format!("member {number:020}").as_bytes(), b"\xfe"].concat();
+            let score = (f64::from(number % 70) / 7.0).to_string();
+            add(&[b"RPUSH", b"large list", &member]);
+            add(&[b"SADD", b"large set", &member]);
+            add(&[b"ZADD", b"large zset", score.as_bytes(), &member]);
+            add(&[b"HSET", b"large hash", &member, &member]);
+            add(&[b"XADD", b"large stream", format!("{number}-1").as_bytes(), b"f", &member]);
         }
+        add(&[b"RPUSH", b"wide list", &[b'a'; 700_000], &[0xff; 700_000], b"c"]);
+        for stream in [&b"stream\x81"[..], b"large stream", b"empty stream"] {
+            add(&[b"XADD", stream, b"9000-5", b"deleted", b"entry"]);
+            add(&[b"XDEL", stream, b"9000-5"]);
+        }
+        for name in [&b"id:17"[..], b"hash\x81", b"zset\x81", b"large list", b"large hash"] {
+            add(&[b"PEXPIREAT", name, b"4102444800123"]);
+        }
+    }
+    for chunk in commands.chunks(1_000) {
+        let replies = wire.pipeline(chunk).expect("replies");
+        assert!(!replies.iter().any(|reply| matches!(reply, WireReply::Line('-', _))));
     }
 }
 
 /// The type, the expiry time and the value of every key, by database and name.
-type RedisContents = BTreeMap<(u8, Vec<u8>), (String, WireReply, Vec<Vec<WireReply>>)>;
+pub(super) type RedisContents = BTreeMap<(u8, Vec<u8>), (String, WireReply, Vec<Vec<WireReply>>)>;
 
-fn contents(wire: &mut RespClient) -> RedisContents {
+pub(super) fn contents(wire: &mut RespClient) -> RedisContents {
     let mut contents = RedisContents::new();
     for database in 0..16 {
         wire.query(&format!("SELECT {database}"));
@@ -127,7 +127,7 @@ fn contents(wire: &mut RespClient) -> RedisContents {
 }
 
 #[track_caller]
-fn assert_same_contents(wire: &mut RespClient, expected: &RedisContents) {
+pub(super) fn assert_same_contents(wire: &mut RespClient, expected: &RedisContents) {
     let actual = contents(wire);
     assert_eq!(actual.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
     for ((database, name), value) in expected {
@@ -156,7 +156,7 @@ pub(super) fn import(
 #[test]
 fn contents_are_identical_after_an_import_and_an_export() {
     let (mut source, mut destination) = (RealRedis::start(), RealRedis::start());
-    source.fill();
+    fill(&mut source.wire);
     let expected = contents(&mut source.wire);
     let (server, _dir) = start(&[]);
     // The import and the exported commands must replace these keys instead of extending them.
@@ -199,7 +199,7 @@ fn xsetid_replies_as_redis_does() {
 #[test]
 fn rdb_file_is_imported_like_its_server() {
     let mut source = RealRedis::start();
-    source.fill();
+    fill(&mut source.wire);
     let path = source.save();
     let (server, _storage) = Backend::Postgres.start(&LISTEN);
     let mut corrupt = std::fs::read(&path).expect("the file");

@@ -363,6 +363,18 @@ impl Batcher {
         self.collections.continue_after(earlier.collections);
     }
 
+    /// Returns a batcher that stores and reports nothing.
+    pub(super) fn discarding(&self) -> Self {
+        let settings = BatcherSettings { prefix: KeyPrefix::default(), ..self.settings };
+        Self::new(self.sender.to_discarding(), settings, Box::new(|| 0))
+    }
+
+    /// Blocks until the server has stored all lines so far.
+    pub(super) fn wait_until_stored(&mut self) -> anyhow::Result<()> {
+        self.flush()?;
+        Ok(self.sender.wait_until_stored()?)
+    }
+
     /// Makes messages refer to items instead of lines.
     pub(super) const fn count_as_items(&mut self) {
         self.unit = "item";

@@ -1,13 +1,19 @@
 //! Opens a connection to Redis, optionally over TLS with the CA certificates from `--ca-file`, and
 //! explains why that failed.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context, anyhow};
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
     AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, ErrorKind, IntoConnectionInfo,
-    RedisConnectionInfo, RedisError, aio::MultiplexedConnection, cmd,
+    ProtocolVersion, RedisConnectionInfo, RedisError,
+    aio::{AsyncPushSender, MultiplexedConnection},
+    cmd,
 };
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
@@ -22,6 +28,17 @@ const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
 pub(super) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the address of its master, \
     which the command `SENTINEL MASTERS` shows";
 
+/// The address of a Redis server, and the means to log in.
+#[derive(Clone)]
+pub(crate) struct RedisLogin {
+    pub(crate) url: String,
+    pub(crate) password: Option<String>,
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+/// The receiver of the messages that a server pushes. A connection that has one uses RESP3.
+pub(super) type PushReceiver = Option<Arc<dyn AsyncPushSender>>;
+
 /// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
 /// server certificate is verified against the system CA certificates and `ca_file`.
 ///
@@ -31,6 +48,7 @@ pub(super) async fn connect(
     url: &str,
     password: Option<&str>,
     ca_file: Option<&Path>,
+    pushes: PushReceiver,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
     let mut info = url.into_connection_info().context(INVALID_URL)?;
     let settings = info.redis_settings().clone();
@@ -43,13 +61,17 @@ pub(super) async fn connect(
         info = info.set_redis_settings(settings.set_password(password));
     }
 
-    Ok((log_in(info, ca_file).await?, database))
+    if pushes.is_some() {
+        let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
+        info = info.set_redis_settings(settings);
+    }
+    Ok((log_in(info, ca_file, pushes).await?, database))
 }
 
 async fn asks_for_password(info: &ConnectionInfo, ca_file: Option<&Path>) -> anyhow::Result<bool> {
     // Selecting a database would already need the password.
     let anonymous = info.clone().set_redis_settings(RedisConnectionInfo::default());
-    let mut connection = log_in(anonymous, ca_file).await?;
+    let mut connection = log_in(anonymous, ca_file, None).await?;
 
     let reply = cmd("PING").exec_async(&mut connection).await;
     Ok(reply.is_err_and(|error| error.code() == Some("NOAUTH")))
@@ -58,11 +80,15 @@ async fn asks_for_password(info: &ConnectionInfo, ca_file: Option<&Path>) -> any
 async fn log_in(
     info: ConnectionInfo,
     ca_file: Option<&Path>,
+    pushes: PushReceiver,
 ) -> anyhow::Result<MultiplexedConnection> {
     let client = Client::open(info).context(INVALID_URL)?;
-    let config = AsyncConnectionConfig::new()
+    let mut config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
+    if let Some(pushes) = pushes {
+        config = config.set_push_sender(move |push| pushes.send(push));
+    }
     let info = client.get_connection_info();
 
     // The library opens every connection except one with verified TLS, which must use `ca_file`.

@@ -1,15 +1,17 @@
 //! The connection to the Redis server of an import, which runs commands synchronously.
 
-use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use redis::{Cmd, FromRedisValue, Pipeline, Value, aio::MultiplexedConnection, pipe};
-use tokio::runtime::Runtime;
+use redis::{Cmd, FromRedisValue, Pipeline, Value, aio::MultiplexedConnection, cmd, pipe};
+use tokio::runtime::{Builder, Runtime};
 
 use super::{
-    connect::{SENTINEL_HINT, connect},
+    connect::{PushReceiver, RedisLogin, SENTINEL_HINT, connect},
     url::{check_credentials, names_database, with_database_in_path},
 };
+
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A blocking connection, which must not be used from async code.
 pub(super) struct RedisConnection {
@@ -21,24 +23,38 @@ pub(super) struct RedisConnection {
 }
 
 impl RedisConnection {
-    pub(super) fn open(
-        url: &str,
-        password: Option<&str>,
-        ca_file: Option<&Path>,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn open(login: &RedisLogin, pushes: PushReceiver) -> anyhow::Result<Self> {
+        let RedisLogin { url, password, ca_file } = login;
         let scheme = url.split_once("://").unwrap_or_default().0;
         ensure!(!scheme.contains("sentinel"), "the URL names a Redis Sentinel; {SENTINEL_HINT}");
         check_credentials(url)?;
         let url = &with_database_in_path(url)?;
 
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .context("failed to start the async runtime")?;
-        let (connection, database) = runtime.block_on(connect(url, password, ca_file))?;
+        // Pushed messages arrive between the commands too, so they need a thread that reads them.
+        let runtime = if pushes.is_some() {
+            Builder::new_multi_thread().worker_threads(1).enable_all().build()
+        } else {
+            Builder::new_current_thread().enable_all().build()
+        };
+        let runtime = runtime.context("failed to start the async runtime")?;
+
+        let connecting = connect(url, password.as_deref(), ca_file.as_deref(), pushes);
+        let (connection, database) = runtime.block_on(connecting)?;
 
         let database = if names_database(url) { u64::try_from(database).ok() } else { None };
         Ok(Self { connection, runtime: Some(runtime), database })
+    }
+
+    /// Keeps Redis and proxies from closing a connection that only receives pushed messages.
+    pub(super) fn keep_alive(&self) {
+        let Some(runtime) = &self.runtime else { return };
+        let mut connection = self.connection.clone();
+
+        runtime.spawn(async move {
+            while connection.send_packed_command(&cmd("PING")).await.is_ok() {
+                tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
+            }
+        });
     }
 
     /// Returns one reply for each command. The error of a single command is one of the replies.

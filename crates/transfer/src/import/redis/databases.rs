@@ -2,9 +2,12 @@
 
 use anyhow::anyhow;
 use kvstore_types::limits::REDIS_DATABASES;
-use redis::{Value, cmd};
+use redis::{Value, cmd, pipe};
 
-use super::{connection::RedisConnection, server_info::ServerInfo};
+use super::{
+    connection::{RedisConnection, parse_reply},
+    server_info::ServerInfo,
+};
 
 /// The maximum number of databases that are found with SELECT if INFO is not available.
 const DATABASES_PROBED_MAX: u64 = 16 * REDIS_DATABASES as u64;
@@ -31,8 +34,16 @@ impl SourceDatabases {
         Ok(Self { numbers, is_select_forbidden: false })
     }
 
+    /// Returns the database in the URL, or else all databases, because any of them may get keys.
+    pub(super) fn find_all(connection: &mut RedisConnection) -> anyhow::Result<Self> {
+        match connection.database {
+            Some(database) => Ok(Self { numbers: vec![database], is_select_forbidden: false }),
+            None => Self::probe(connection),
+        }
+    }
+
     /// Finds the databases without INFO, by trying them in order until SELECT fails.
-    fn probe(connection: &mut RedisConnection) -> anyhow::Result<Self> {
+    pub(super) fn probe(connection: &mut RedisConnection) -> anyhow::Result<Self> {
         // Database 0 always exists.
         let mut found = Self { numbers: vec![0], is_select_forbidden: false };
         for database in 1..DATABASES_PROBED_MAX {
@@ -49,35 +60,59 @@ impl SourceDatabases {
         Ok(found)
     }
 
-    /// Returns the total number of keys, or `None` if the user is not allowed to run DBSIZE.
-    pub(super) fn count_keys(
+    /// Returns each database with its number of keys, which is `None` if the user may not run DBSIZE.
+    pub(super) fn sizes(
         &self,
         connection: &mut RedisConnection,
-    ) -> anyhow::Result<Option<u64>> {
-        let mut counts = Vec::new();
-        for &database in &self.numbers {
-            self.select_if_needed(connection, database)?;
-            counts.push(connection.run::<u64>(&cmd("DBSIZE"))?.ok());
+    ) -> anyhow::Result<Vec<(u64, Option<u64>)>> {
+        let needs_select = self.needs_select(connection);
+        let mut pipeline = pipe();
+        for database in &self.numbers {
+            if needs_select {
+                pipeline.cmd("SELECT").arg(database);
+            }
+            pipeline.cmd("DBSIZE");
         }
-        Ok(counts.into_iter().sum())
+
+        let mut replies = connection.run_all(&pipeline)?.into_iter();
+        let mut sizes = Vec::new();
+        for &database in &self.numbers {
+            if needs_select {
+                check_selection(database, parse_reply(replies.next()))?;
+            }
+            sizes.push((database, parse_reply(replies.next()).ok()));
+        }
+        Ok(sizes)
     }
 
-    /// Selects a database unless it is the only one, because some proxies do not support SELECT.
+    /// Returns the databases that may have keys now.
+    pub(super) fn with_keys(&self, connection: &mut RedisConnection) -> anyhow::Result<Vec<u64>> {
+        let mut sizes = self.sizes(connection)?;
+        sizes.retain(|(_, size)| *size != Some(0));
+        Ok(sizes.into_iter().map(|(database, _)| database).collect())
+    }
+
     pub(super) fn select_if_needed(
         &self,
         connection: &mut RedisConnection,
         database: u64,
     ) -> anyhow::Result<()> {
+        if self.needs_select(connection) { select(connection, database) } else { Ok(()) }
+    }
+
+    /// The only database is not selected, because some proxies do not support SELECT.
+    fn needs_select(&self, connection: &RedisConnection) -> bool {
         let selected_on_connect = connection.database.unwrap_or(0);
-        if self.numbers == [selected_on_connect] {
-            return Ok(());
-        }
-        select(connection, database)
+        self.numbers != [selected_on_connect]
     }
 }
 
 pub(super) fn select(connection: &mut RedisConnection, database: u64) -> anyhow::Result<()> {
-    match try_select(connection, database)? {
+    check_selection(database, try_select(connection, database)?)
+}
+
+fn check_selection(database: u64, reply: Result<Value, String>) -> anyhow::Result<()> {
+    match reply {
         Ok(_) => Ok(()),
         Err(error) => Err(anyhow!("cannot select database {database}: {error}")),
     }

@@ -53,6 +53,12 @@ pub(super) fn write_item(
     Ok(())
 }
 
+/// Replaces the content of `out` with the JSON of an item that deletes a key.
+pub(super) fn write_deletion(key: &Key, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    out.clear();
+    serde_json::to_writer(out, &serde_json::json!({ "key": key.as_str(), "delete": true }))
+}
+
 /// Writes text as it is, and binary data as base64. A value counts as binary if it is not UTF-8 or
 /// contains a NUL byte, because control characters take six bytes each in JSON.
 fn write_string(bytes: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {

@@ -2,6 +2,7 @@
 //! through kvstore's Redis port. Every source passes its keys to `writer.rs`, which decides how
 //! they are stored.
 
+mod change_check;
 mod collections;
 mod compatibility;
 mod connect;
@@ -10,6 +11,8 @@ mod databases;
 mod elements;
 mod expiry_mode;
 mod field_deadlines;
+mod fingerprint;
+mod follow;
 mod groups;
 mod item_json;
 mod json_dumps;
@@ -24,8 +27,10 @@ mod rdb;
 mod selection;
 mod server;
 mod server_info;
+mod single_copy;
 mod sorted_run;
 mod strings;
+mod tracking;
 mod url;
 mod visitor;
 mod writer;
@@ -34,8 +39,9 @@ use std::io::{BufRead, Read};
 
 use anyhow::{Context, bail};
 
+pub use self::server::SourceChanges;
+pub(super) use self::{connect::RedisLogin, selection::KeySelection, server::RedisSource};
 use self::{json_dumps::JsonDumpLayout, member_expiries::MemberExpiries, writer::RedisWriter};
-pub(super) use self::{selection::KeySelection, server::RedisSource};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.
@@ -81,6 +87,34 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     let is_rdb = beginning.len() == rdb::HEADER_BYTES
         && version.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit));
     Ok(is_rdb.then(|| RedisDumpFormat::Rdb(MemberExpiries::default())))
+}
+
+/// Passes the selected keys of a running server to the batcher.
+pub(super) fn read_server(
+    source: &mut RedisSource,
+    selection: &KeySelection,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
+    // A `--prefix` that starts with `db<n>:` moves this source database to database `n`.
+    let moved_database = source.connection.database.unwrap_or(0);
+    let selection = &KeySelection { moved_database, ..selection.clone() };
+
+    let change = match source.changes {
+        SourceChanges::Follow { retry_for } => {
+            follow::follow(source, selection, batcher, retry_for)?
+        }
+        SourceChanges::Ignore | SourceChanges::Detect => {
+            single_copy::copy_once(source, selection, batcher)?
+        }
+    };
+    if let Some(change) = change {
+        source.missed_change.get_or_init(|| change);
+    }
+
+    if let Some(note) = source.other_databases() {
+        batcher.note(note)?;
+    }
+    Ok(())
 }
 
 /// Passes the selected keys of a dump file to the batcher.

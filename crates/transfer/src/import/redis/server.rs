@@ -6,42 +6,64 @@
 //! inner error is the message with which Redis rejected the command, which is often tolerated.
 
 use std::{
-    path::Path,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use redis::{Value, cmd};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     compatibility,
+    connect::RedisLogin,
     connection::RedisConnection,
     databases::SourceDatabases,
     expiry_mode::ExpiryMode,
     field_deadlines::FieldDeadlines,
     key_copy::KeyCopy,
-    libraries::read_libraries,
     missing_keys::report_missing_keys,
-    selection::KeySelection,
     server_info::{ServerInfo, check_server_is_usable},
+    tracking::{ChangeTracker, ReportedChanges},
     visitor::RedisKey,
     writer::RedisWriter,
 };
-use crate::import::batcher::Batcher;
+use crate::{import::batcher::Batcher, limits::REDIS_KEYS_PER_PAGE};
 
-/// The COUNT argument of each SCAN.
-const SCAN_COUNT: usize = 1_000;
+const NO_TRACKING: &str = "--follow needs client tracking, which this server or user lacks. It \
+    requires Redis 6 or later, no proxy, and the ACL category @connection. Stop the programs that \
+    write to Redis, and import without --follow";
+
+/// What an import does about the writes that Redis receives while it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceChanges {
+    Ignore,
+    /// Reports a change in the end, if the server supports tracking.
+    Detect,
+    /// Copies the changes until a signal arrives. A lost server may take `retry_for` to return.
+    Follow {
+        retry_for: Duration,
+    },
+}
 
 /// A connected Redis server to import from.
 pub(crate) struct RedisSource {
-    connection: RedisConnection,
-    info: ServerInfo,
-    databases: SourceDatabases,
-    expiry_mode: ExpiryMode,
+    pub(super) connection: RedisConnection,
+    pub(super) info: ServerInfo,
+    pub(super) databases: SourceDatabases,
+    pub(super) expiry_mode: ExpiryMode,
     field_deadlines: FieldDeadlines,
+    tracker: Option<ChangeTracker>,
+    login: RedisLogin,
+    pattern: Option<String>,
+    pub(crate) changes: SourceChanges,
+    /// Asks an import that follows the server for its last pass.
+    pub(crate) finish: CancellationToken,
+    /// Describes a change that the copy may have missed.
+    pub(crate) missed_change: Arc<OnceLock<String>>,
     /// If this is set, the commands that the server has served are checked with it.
     pub(crate) is_supported: Option<fn(&str) -> bool>,
     /// The number of keys, or `None` if the user is not allowed to run DBSIZE.
@@ -56,21 +78,32 @@ impl RedisSource {
     /// Connects to Redis, so that an invalid address is reported before the import starts. This
     /// blocks, so it must not be called from async code.
     pub(crate) fn connect(
-        url: &str,
-        password: Option<&str>,
-        ca_file: Option<&Path>,
+        login: RedisLogin,
+        pattern: Option<String>,
+        changes: SourceChanges,
     ) -> anyhow::Result<Self> {
-        let mut connection = RedisConnection::open(url, password, ca_file)?;
-
+        let mut connection = RedisConnection::open(&login, None)?;
         let ping_error = connection.run::<Value>(&cmd("PING"))?.err().unwrap_or_default();
-        let info = ServerInfo(connection.run(&cmd("INFO"))?.unwrap_or_default());
+
+        // Tracking starts before INFO lists the databases, so that no write falls in between.
+        let tracker = (changes != SourceChanges::Ignore)
+            .then(|| ChangeTracker::start(&login, pattern.clone()))
+            .transpose();
+        let info = read_info(&mut connection)?;
         check_server_is_usable(&ping_error, &info)?;
 
         let expiry_mode = ExpiryMode::detect(&mut connection)?;
         let field_deadlines =
             FieldDeadlines::detect(&mut connection, info.exact_keyspace(), expiry_mode)?;
-        let databases = SourceDatabases::find(&mut connection, &info)?;
-        let key_count = databases.count_keys(&mut connection)?;
+        let (tracker, databases) = match changes {
+            SourceChanges::Follow { .. } => {
+                (tracker.context(NO_TRACKING)?, SourceDatabases::find_all(&mut connection)?)
+            }
+            SourceChanges::Ignore | SourceChanges::Detect => {
+                (tracker.unwrap_or_default(), SourceDatabases::find(&mut connection, &info)?)
+            }
+        };
+        let key_count = databases.sizes(&mut connection)?.into_iter().map(|(_, size)| size).sum();
 
         Ok(Self {
             connection,
@@ -78,6 +111,12 @@ impl RedisSource {
             databases,
             expiry_mode,
             field_deadlines,
+            tracker,
+            login,
+            pattern,
+            changes,
+            finish: CancellationToken::new(),
+            missed_change: Arc::default(),
             is_supported: None,
             key_count,
             keys_seen: Arc::default(),
@@ -85,12 +124,38 @@ impl RedisSource {
         })
     }
 
-    /// Passes the selected keys to the batcher.
-    pub(crate) fn read(
-        &mut self,
-        selection: &KeySelection,
-        batcher: &mut Batcher,
-    ) -> anyhow::Result<()> {
+    /// Replaces the connections, and keeps what the import shares with its other threads.
+    pub(super) fn reconnect(&mut self) -> anyhow::Result<()> {
+        *self = Self {
+            finish: self.finish.clone(),
+            missed_change: Arc::clone(&self.missed_change),
+            keys_seen: Arc::clone(&self.keys_seen),
+            bytes_read: Arc::clone(&self.bytes_read),
+            ..Self::connect(self.login.clone(), self.pattern.clone(), self.changes)?
+        };
+        Ok(())
+    }
+
+    pub(super) fn refresh_info(&mut self) -> anyhow::Result<()> {
+        self.info = read_info(&mut self.connection)?;
+        Ok(())
+    }
+
+    pub(crate) const fn is_followed(&self) -> bool {
+        matches!(self.changes, SourceChanges::Follow { .. })
+    }
+
+    pub(super) const fn is_tracked(&self) -> bool {
+        self.tracker.is_some()
+    }
+
+    /// See [`ChangeTracker::take`].
+    pub(super) fn take_changes(&mut self) -> anyhow::Result<ReportedChanges> {
+        self.tracker.as_mut().context("the server is not tracked")?.take()
+    }
+
+    /// In a dry run, names the commands that the server has served and that kvstore lacks.
+    pub(super) fn report_compatibility(&mut self, batcher: &Batcher) -> anyhow::Result<()> {
         if let Some(is_supported) = self.is_supported
             && !self.info.is_kvstore()
         {
@@ -98,72 +163,47 @@ impl RedisSource {
                 batcher.note(note)?;
             }
         }
-        report_missing_keys(&mut self.connection, &self.info, &self.databases, batcher)?;
-
-        // A `--prefix` that starts with `db<n>:` moves this source database to database `n`.
-        let moved_database = self.connection.database.unwrap_or(0);
-        let selection = &KeySelection { moved_database, ..selection.clone() };
-        let mut writer = RedisWriter::new(batcher, selection);
-        read_libraries(&mut self.connection, &self.info, &mut writer)?;
-        let result = self.databases.numbers.clone().into_iter().try_for_each(|database| {
-            self.read_database(database, selection.pattern.as_deref(), &mut writer)
-        });
-        writer.finish(result)?;
-
-        if let Some(note) = self.other_databases() {
-            batcher.note(note)?;
-        }
         Ok(())
     }
 
-    fn read_database(
-        &mut self,
-        database: u64,
-        pattern: Option<&str>,
-        writer: &mut RedisWriter<'_>,
-    ) -> anyhow::Result<()> {
-        self.databases.select_if_needed(&mut self.connection, database)?;
-
-        let mut cursor = 0;
-        loop {
-            let (next_cursor, keys) = self.scan(database, cursor, pattern)?;
-            let count = keys.len() as u64;
-
-            self.copy_keys(keys, writer)?;
-            self.keys_seen.fetch_add(count, Ordering::Relaxed);
-
-            if next_cursor == 0 {
-                return Ok(());
-            }
-            cursor = next_cursor;
-        }
+    pub(super) fn report_missing_keys(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
+        report_missing_keys(&mut self.connection, &self.info, &self.databases, batcher)
     }
 
-    /// Returns the next cursor and one page of keys from the selected database.
-    fn scan(
-        &mut self,
-        database: u64,
-        cursor: u64,
-        pattern: Option<&str>,
-    ) -> anyhow::Result<(u64, Vec<RedisKey>)> {
+    pub(super) fn select(&mut self, database: u64) -> anyhow::Result<()> {
+        self.databases.select_if_needed(&mut self.connection, database)
+    }
+
+    /// See [`SourceDatabases::sizes`].
+    pub(super) fn database_sizes(&mut self) -> anyhow::Result<Vec<(u64, Option<u64>)>> {
+        self.databases.sizes(&mut self.connection)
+    }
+
+    /// Returns the next cursor and one page of names from the selected database.
+    pub(super) fn scan(&mut self, cursor: u64) -> anyhow::Result<(u64, Vec<Vec<u8>>)> {
         let mut command = cmd("SCAN");
-        command.arg(cursor).arg("COUNT").arg(SCAN_COUNT);
-        if let Some(pattern) = pattern {
+        command.arg(cursor).arg("COUNT").arg(REDIS_KEYS_PER_PAGE);
+        if let Some(pattern) = &self.pattern {
             command.arg("MATCH").arg(pattern);
         }
-
-        let (next_cursor, names): (u64, Vec<Vec<u8>>) =
-            self.connection.run(&command)?.map_err(|error| scan_error(&error))?;
-        let keys =
-            names.into_iter().map(|name| RedisKey { database, name, expires_at_millis: None });
-        Ok((next_cursor, keys.collect()))
+        self.connection.run(&command)?.map_err(|error| scan_error(&error))
     }
 
-    fn copy_keys(
+    /// Counts scanned keys for the progress report.
+    pub(super) fn count_seen(&self, keys: usize) {
+        self.keys_seen.fetch_add(keys as u64, Ordering::Relaxed);
+    }
+
+    /// Copies the keys with these names from `database`, which must be selected.
+    pub(super) fn copy_keys(
         &mut self,
-        keys: Vec<RedisKey>,
+        database: u64,
+        names: impl IntoIterator<Item = Vec<u8>>,
         writer: &mut RedisWriter<'_>,
     ) -> anyhow::Result<()> {
+        let keys =
+            names.into_iter().map(|name| RedisKey { database, name, expires_at_millis: None });
+        let keys = keys.collect();
         let mut copy = KeyCopy {
             connection: &mut self.connection,
             writer,
@@ -179,7 +219,7 @@ impl RedisSource {
     }
 
     /// Returns a notice that lists the other databases that contain keys, if any.
-    fn other_databases(&self) -> Option<String> {
+    pub(super) fn other_databases(&self) -> Option<String> {
         let imported = self.connection.database?;
         let others = self.info.databases_with_keys().filter(|database| *database != imported);
         let listed = others.map(|database| database.to_string()).collect::<Vec<_>>().join(", ");
@@ -191,6 +231,10 @@ impl RedisSource {
             )
         })
     }
+}
+
+fn read_info(connection: &mut RedisConnection) -> anyhow::Result<ServerInfo> {
+    Ok(ServerInfo(connection.run(&cmd("INFO"))?.unwrap_or_default()))
 }
 
 fn scan_error(error: &str) -> anyhow::Error {

@@ -5,13 +5,16 @@
 //! `end`. Before `end`, it can call `restart` to pass the elements again from the beginning. It
 //! calls `abandon` instead of `end` if it cannot read the collection.
 
+use std::mem::take;
+
 use anyhow::{Context, ensure};
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{CollectionKind, GroupRecord, Timestamp, Ttl};
 
 use super::{
     elements::inline_value,
-    item_json::{ItemValue, TargetKey, write_item},
+    fingerprint::{Fingerprint, KeyReading, KeyState},
+    item_json::{ItemValue, TargetKey, write_deletion, write_item},
     member_expiries::{MemberDeadlines, MemberExpiries},
     open_collection::OpenCollection,
     selection::{KeySelection, stored_key},
@@ -31,6 +34,22 @@ use crate::{
 const FIELD_TTLS_CLAMPED: &str =
     "had fields with an expiry time after 4199-11-24, which will expire on that day";
 
+/// What a recording writer does with a key that it cannot copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Skips {
+    Reported,
+    /// The key only gets a reading, because a later attempt may succeed.
+    Deferred,
+}
+
+/// The readings of the keys that a writer has received.
+struct Recording {
+    skips: Skips,
+    readings: Vec<KeyReading>,
+    /// The current collection.
+    open: Option<(RedisKey, Fingerprint)>,
+}
+
 pub(super) struct RedisWriter<'a> {
     batcher: &'a mut Batcher,
     pub(super) selection: &'a KeySelection,
@@ -41,6 +60,7 @@ pub(super) struct RedisWriter<'a> {
     /// `None` outside a collection, and while the elements of a skipped collection arrive.
     collection: Option<OpenCollection>,
     json: Vec<u8>,
+    recording: Option<Recording>,
 }
 
 impl<'a> RedisWriter<'a> {
@@ -53,7 +73,64 @@ impl<'a> RedisWriter<'a> {
             clock: SystemClock::default(),
             collection: None,
             json: Vec::new(),
+            recording: None,
         }
+    }
+
+    /// Makes the writer keep a reading of each key, for [`Self::take_readings`].
+    pub(super) fn recording(self, skips: Skips) -> Self {
+        Self { recording: Some(Recording { skips, readings: Vec::new(), open: None }), ..self }
+    }
+
+    /// Returns the readings since the last call. A collection that an error has interrupted counts as
+    /// stored if a part of it was sent.
+    pub(super) fn take_readings(&mut self) -> Vec<KeyReading> {
+        if self.collection.take().is_some_and(|collection| collection.has_sent()) {
+            self.record_collection();
+            self.batcher.end_collection();
+        }
+        self.recording.as_mut().map(|recording| take(&mut recording.readings)).unwrap_or_default()
+    }
+
+    /// Deletes the copy of a key.
+    pub(super) fn delete(&mut self, database: u64, name: &[u8]) -> anyhow::Result<()> {
+        let source = RedisKey { database, name: name.to_vec(), expires_at_millis: None };
+        let target = stored_key(&source, self.selection).map_err(anyhow::Error::msg)?;
+        write_deletion(&target.key, &mut self.json)?;
+        self.batcher.push(SourceRecord::from_entry(ParsedLine::item(target.key, &self.json)))
+    }
+
+    fn record(&mut self, key: &RedisKey, state: impl FnOnce() -> KeyState) {
+        if let Some(recording) = &mut self.recording {
+            recording.readings.push(KeyReading { key: key.clone(), state: state() });
+        }
+    }
+
+    fn open_fingerprint(&mut self) -> Option<&mut Fingerprint> {
+        self.recording.as_mut()?.open.as_mut().map(|(_, fingerprint)| fingerprint)
+    }
+
+    fn record_collection(&mut self) {
+        if let Some(recording) = &mut self.recording
+            && let Some((key, fingerprint)) = recording.open.take()
+        {
+            recording.readings.push(KeyReading { key, state: KeyState::Stored(fingerprint) });
+        }
+    }
+
+    /// Reports a key that cannot be copied as the line that `kind` creates, unless skips are deferred.
+    fn skip(
+        &mut self,
+        key: &RedisKey,
+        reason: &str,
+        kind: fn(String) -> ParsedLine<'static>,
+    ) -> anyhow::Result<()> {
+        let reason = describe(key.database, &key.name, reason);
+        if self.recording.as_ref().is_some_and(|recording| recording.skips == Skips::Deferred) {
+            self.record(key, || KeyState::Skipped(reason));
+            return Ok(());
+        }
+        self.push(kind(reason))
     }
 
     pub(super) const fn batcher(&mut self) -> &mut Batcher {
@@ -83,13 +160,16 @@ impl<'a> RedisWriter<'a> {
 
     /// Reports a key that cannot be read. The import stops unless `--skip-invalid` is set.
     pub(super) fn invalid(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()> {
-        self.push(ParsedLine::Invalid(describe(key, reason)))
+        self.skip(key, reason, ParsedLine::Invalid)
     }
 
     /// Discards the elements of the current collection, so that it can be read again.
     pub(super) fn restart(&mut self) {
         if let Some(collection) = &mut self.collection {
             collection.restart();
+        }
+        if let Some(fingerprint) = self.open_fingerprint() {
+            fingerprint.restart();
         }
     }
 
@@ -130,6 +210,7 @@ impl<'a> RedisWriter<'a> {
         };
 
         if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
+            self.record(source, || KeyState::Expired);
             self.push(ParsedLine::Expired { key })?;
             return Ok(None);
         }
@@ -167,6 +248,11 @@ impl<'a> RedisWriter<'a> {
 impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
         let Some(target) = self.target(key)? else { return Ok(()) };
+        self.record(key, || {
+            let mut fingerprint = Fingerprint::new(key, None);
+            fingerprint.add(value);
+            KeyState::Stored(fingerprint)
+        });
         self.push_item(target, ItemValue::String(value))
     }
 
@@ -181,6 +267,9 @@ impl RedisVisitor for RedisWriter<'_> {
         }
 
         self.collection = Some(OpenCollection::new(target, kind));
+        if let Some(recording) = &mut self.recording {
+            recording.open = Some((key.clone(), Fingerprint::new(key, Some(kind))));
+        }
         Ok(())
     }
 
@@ -190,6 +279,9 @@ impl RedisVisitor for RedisWriter<'_> {
             && deadline <= self.now_millis()
         {
             return Ok(());
+        }
+        if let Some(fingerprint) = self.open_fingerprint() {
+            fingerprint.add_element(&element);
         }
         let Some(collection) = &mut self.collection else { return Ok(()) };
         collection.add_element(element, self.batcher)
@@ -206,13 +298,20 @@ impl RedisVisitor for RedisWriter<'_> {
             self.batcher.note_entry(FIELD_TTLS_CLAMPED, &collection.target.key);
         }
 
+        let last_id = collection.stream_last_id(trailer);
+        if let Some(last_id) = last_id
+            && let Some(fingerprint) = self.open_fingerprint()
+        {
+            fingerprint.add(last_id);
+        }
+
         if !collection.fits_in_one_entry() {
+            self.record_collection();
             collection.send_last(trailer, self.batcher)?;
             self.batcher.end_collection();
             return Ok(());
         }
 
-        let last_id = collection.stream_last_id(trailer);
         let OpenCollection { target, kind, elements, .. } = collection;
         if elements.is_empty() && kind != CollectionKind::Stream {
             // Only a stream can be empty in Redis. So the fields of this collection have expired,
@@ -224,6 +323,7 @@ impl RedisVisitor for RedisWriter<'_> {
             });
         }
 
+        self.record_collection();
         let value = inline_value(kind, elements, last_id);
         self.push_item(target, ItemValue::Collection(kind, &value))
     }
@@ -232,7 +332,7 @@ impl RedisVisitor for RedisWriter<'_> {
         if !self.selection.includes(key) {
             return Ok(());
         }
-        self.push(ParsedLine::Unsupported(describe(key, reason)))
+        self.skip(key, reason, ParsedLine::Unsupported)
     }
 
     fn library(&mut self, code: &[u8]) -> anyhow::Result<()> {
@@ -257,8 +357,9 @@ impl RedisVisitor for RedisWriter<'_> {
     }
 }
 
-fn describe(key: &RedisKey, reason: &str) -> String {
-    match (display_key(&key.name), key.database) {
+/// Returns a sentence about a key, which `reason` completes.
+pub(super) fn describe(database: u64, name: &[u8], reason: &str) -> String {
+    match (display_key(name), database) {
         (name, 0) => format!("the key {name} {reason}"),
         (name, database) => format!("the key {name} in database {database} {reason}"),
     }

@@ -2,13 +2,18 @@
 //! concurrently, and records which of them are stored.
 //!
 //! After a failure or a signal, no further batch starts, but those in flight may finish. A second
-//! signal ends the import at once.
+//! signal ends the import at once. An import that follows a Redis server takes one more signal before
+//! those, which asks for its last pass.
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
 use kvstore_client::Client;
-use tokio::{sync::mpsc::Receiver, task::JoinSet};
+use tokio::{
+    sync::{mpsc::Receiver, oneshot},
+    task::JoinSet,
+};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     append::send_append,
@@ -33,6 +38,8 @@ use crate::{
 
 /// The interval at which progress is displayed and the state is saved.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+const LAST_PASS: &str = "making the last pass; to abort it, press Ctrl-C again";
 
 /// The outcome of an import that did not fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +74,8 @@ enum ReaderState {
     Reading,
     /// This batch waits until it can be started.
     BatchWaiting(Box<ImportBatch>),
+    /// The reader waits for this reply until no batch is in flight.
+    AtBarrier(oneshot::Sender<()>),
     /// The reader has finished, and all of its batches have been started.
     Ended(anyhow::Result<ImportTotals>),
 }
@@ -111,10 +120,12 @@ impl BatchSender {
         }
     }
 
-    /// Runs until the entire source is stored, a signal arrives, or an error occurs.
+    /// Runs until the entire source is stored, a signal arrives, or an error occurs. If there is a
+    /// `finish` token, the first signal only cancels that.
     pub(crate) async fn run(
         &mut self,
         mut source: Receiver<ReaderMessage>,
+        mut finish: Option<CancellationToken>,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<ImportOutcome> {
         self.stored.save()?;
@@ -137,6 +148,12 @@ impl BatchSender {
             tokio::select! {
                 biased;
                 _ = signals.next() => {
+                    if let Some(finish) = finish.take() {
+                        finish.cancel();
+                        self.progress.message_sink().show(LAST_PASS);
+                        continue;
+                    }
+
                     // Cancel the requests that are waiting to retry an unavailable server.
                     self.sender.stop.cancel();
                     if self.is_interrupted {
@@ -164,6 +181,10 @@ impl BatchSender {
                 let sequence = self.next_sequence;
                 self.next_sequence += 1;
                 self.send(sequence, batch);
+            }
+            ReaderState::AtBarrier(reply) if self.tasks.is_empty() => {
+                // The reader thread only drops its end if it has panicked, which closes the queue too.
+                let _ = reply.send(());
             }
             unchanged => self.reader = unchanged,
         }
@@ -199,6 +220,7 @@ impl BatchSender {
                 self.report_invalid(&location, &reason);
             }
             Some(ReaderMessage::Note(text)) => self.progress.message_sink().show(&text),
+            Some(ReaderMessage::Barrier(reply)) => self.reader = ReaderState::AtBarrier(reply),
             Some(ReaderMessage::End(result)) => self.reader = ReaderState::Ended(result),
             None => {
                 let error = anyhow!("the thread that reads the input exited unexpectedly");
