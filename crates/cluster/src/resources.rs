@@ -36,4 +36,6 @@ pub(crate) struct Resources<E: Replica> {
     pub(crate) timing: RaftTiming,
     /// The memory budget for in-flight data.
     pub(crate) budget: Budget,
+    /// This node's cache settings as text, which the nodes compare.
+    pub(crate) cache_settings: Option<String>,
 }

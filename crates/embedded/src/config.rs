@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use kvstore_storage::{Budget, MemoryPlan, TimeLimits, limits::RECLAIM_INTERVAL_MS};
+use kvstore_storage::{Budget, CacheSettings, MemoryPlan, TimeLimits, limits::RECLAIM_INTERVAL_MS};
 use kvstore_types::limits::{
     CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, FREE_SPACE_FLOOR_BYTES_DEFAULT,
     MEMORY_MB_DEFAULT,
@@ -39,6 +39,8 @@ pub struct EmbeddedConfig {
     pub change_retention: ChangeRetention,
     /// The maximum amount of unarchived log to retain. Set only if continuous archiving is enabled.
     pub archive_retention_bytes: Option<u64>,
+    /// The keys that the service tier evicts, for which the engine must report and reclaim space.
+    pub cache: Option<CacheSettings>,
     /// How often expired entries are deleted, or `None` to never delete them.
     pub reclaim_interval: Option<Duration>,
     pub time_limits: &'static TimeLimits,
@@ -54,6 +56,7 @@ impl EmbeddedConfig {
             budget: Budget::new(memory.responses),
             change_retention: ChangeRetention::default(),
             archive_retention_bytes: None,
+            cache: None,
             min_free_space_bytes: FREE_SPACE_FLOOR_BYTES_DEFAULT,
             reclaim_interval: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
             time_limits: TimeLimits::PRODUCTION,

@@ -149,6 +149,11 @@ pub(crate) const SHORT_SEGMENT_FREE_BYTES: u64 = 128 << 20;
 /// A record that would extend a segment past this size starts a new segment. A larger record gets a
 /// segment to itself.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
+/// The size of the log besides the change feed: a partly retained segment, the active one and the next.
+pub(crate) const LOG_OVERHEAD_BYTES: u64 = 3 * SEGMENT_BYTES;
+/// Cache writes stop at least this far above the threshold, which covers the next log segment and the
+/// writes that are in flight.
+pub(crate) const CACHE_MARGIN_BYTES: u64 = 96 << 20;
 /// The size of a log segment that ends early because free space is low.
 pub(crate) const SHORT_SEGMENT_BYTES: u64 = 4 << 20;
 /// Free space is measured for every commit once it is within this distance of the threshold. The

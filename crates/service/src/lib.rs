@@ -10,7 +10,7 @@
 //!
 //! | Layer | Folders |
 //! |---|---|
-//! | Operations | `entries`, `collections`, `change_feed`, `redis`, `administration`, `access` |
+//! | Operations | `entries`, `collections`, `change_feed`, `eviction`, `redis`, `administration`, `access` |
 //! | Their shared steps | `transactions`, `cluster` |
 //! | `Service` and `Session` | `service` |
 //! | The components that `Service` holds | `scheduler`, `admission`, `tokens`, `monitoring` |
@@ -22,6 +22,7 @@ mod change_feed;
 mod cluster;
 mod collections;
 mod entries;
+mod eviction;
 mod limits;
 mod monitoring;
 mod redis;
@@ -37,6 +38,7 @@ pub use administration::health::{NodeHealth, PersistenceStatus};
 pub use administration::scheduled_backups::BackupSchedule;
 pub use administration::usage::{KeyUsage, UsagePage, UsageTotals};
 pub use admission::backup_limiter::BackupTransfer;
+pub use admission::cache::prefixes::check_cache_prefix;
 pub use admission::uploads::Upload;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{

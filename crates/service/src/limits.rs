@@ -186,3 +186,37 @@ pub(crate) const SMALL_TRANSACTION_STEPS: usize = 1;
 pub(crate) const WATCH_FEED_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of changes in one such read.
 pub(crate) const WATCH_FEED_EVENTS: usize = 1_000;
+
+/// A cache write waits for room at most this many times as long as a write may stay in the commit queue.
+pub(crate) const CACHE_QUEUE_WAITS_MAX: u32 = 6;
+/// The cache may keep this much even if other data has taken its share, as long as the disk has room.
+pub(crate) const CACHE_BYTES_MIN: u64 = 16 << 20;
+/// Writes may exceed the cache's limit by at least this much before they wait.
+pub(crate) const CACHE_SLACK_BYTES_MIN: u64 = 1 << 20;
+/// Durable writes do not wait for less garbage of the cache than this.
+pub(crate) const CACHE_GARBAGE_BYTES_MIN: u64 = 8 << 20;
+/// The garbage of a change is gone after this many clean rounds of the store. The first two rounds may
+/// precede the change's write-back.
+pub(crate) const CACHE_CLEAN_ROUNDS_MIN: u64 = 3;
+/// How long the room on the disk must stay lower before the cache shrinks.
+pub(crate) const CACHE_ROOM_SMOOTHING: Duration = Duration::from_secs(2);
+/// The time that an admitted write usually needs to show in the store's measurements.
+pub(crate) const CACHE_WRITE_VISIBLE_AFTER: Duration = Duration::from_millis(200);
+/// How often the eviction job looks at the disk if no write wakes it.
+pub(crate) const CACHE_IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same interval while writes are waiting.
+pub(crate) const CACHE_BUSY_INTERVAL: Duration = Duration::from_millis(25);
+/// Writes wake the eviction job at most this often.
+pub(crate) const CACHE_WAKE_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// Unless the cache may be over its limit, the job rests this many times as long as its last pass took.
+pub(crate) const CACHE_PASS_REST_FACTOR: u32 = 100;
+/// The maximum number of keys that one batch evicts. It delays other writes by a few milliseconds.
+pub(crate) const EVICTED_KEYS_MAX: usize = 2_500;
+/// A longer head belongs to an inline collection.
+pub(crate) const PAGED_HEAD_BYTES_MAX: u64 = 512;
+/// The estimated size of an entry's metadata. It equals the overhead in the weight of a write.
+pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// The estimated size of the index entry of a member or a field.
+pub(crate) const ELEMENT_INDEX_BYTES: u64 = 96;
+/// The estimated size of the record that the store keeps for an idempotency key.
+pub(crate) const IDEMPOTENCY_RECORD_BYTES: u64 = 256;

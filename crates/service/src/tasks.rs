@@ -1,4 +1,4 @@
-//! Starts the background tasks of collections and long names, and serves the requests of other nodes.
+//! Starts the background tasks of collections, long names and the cache, and serves the requests of other nodes.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 use crate::Service;
 
 impl Service {
-    /// Runs the garbage collectors, deletes expired hash fields, and handles other nodes' requests
-    /// until `shutdown` is canceled.
+    /// Runs the garbage collectors, deletes expired hash fields, evicts from the cache, and handles
+    /// other nodes' requests until `shutdown` is canceled.
     pub async fn run_collection_tasks(self, shutdown: CancellationToken) {
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, |request| {
             self.clone().respond_to_append(request)
@@ -29,6 +29,7 @@ impl Service {
             serve,
             self.serve_merges(&shutdown),
             lend_locks,
+            self.run_eviction(&shutdown),
             shutdown.run_until_cancelled(collect)
         );
     }

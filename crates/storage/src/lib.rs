@@ -63,6 +63,7 @@ pub use store::{
         BackingStore, CacheWriteGuard, FIRST_EPOCH, Fence, FenceAgreement, FenceNode,
         FenceOperation, NodeId,
     },
+    cache_room::{CacheRoom, CacheSettings},
     change_feed::{ChangeFeed, NO_CHANGE_FEED},
     client_presence::ClientPresence,
     cluster::{

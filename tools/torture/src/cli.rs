@@ -9,8 +9,10 @@ use clap::{Parser, Subcommand, ValueEnum};
 use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
-    archive, cluster, disk_pressure, full_cache, full_disk, ha, histories, io_errors, kill, model,
-    postgres, power_loss, queues, random, refill, soak, stalled_sync, sync_order,
+    archive, cluster, disk_pressure,
+    eviction::{self, EvictionPlan},
+    full_cache, full_disk, ha, histories, io_errors, kill, model, postgres, power_loss, queues,
+    random, refill, soak, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -201,6 +203,13 @@ struct LongTests {
 const SHORT_STALL: Duration = Duration::from_secs(3);
 const LONG_STALL: Duration = Duration::from_secs(45);
 
+const SHORT_EVICTIONS: &[EvictionPlan] = &[EvictionPlan { disk: 1_400, written: 600, kept: 50 }];
+/// Each run writes three times the size of its disk, and 30% of the larger disk must stay readable.
+const LONG_EVICTIONS: &[EvictionPlan] = &[
+    EvictionPlan { disk: 1_200, written: 3_600, kept: 16 },
+    EvictionPlan { disk: 3_072, written: 9_216, kept: 922 },
+];
+
 async fn run_single_node_tests(
     setup: &TortureSetup,
     summary: &mut TortureSummary,
@@ -224,6 +233,10 @@ async fn run_single_node_tests(
     }
     if is_selected(TortureTest::FullDisk) {
         summary.add("full disk", full_disk::run(setup).await);
+        let plans = if repetitions.long_tests.is_some() { LONG_EVICTIONS } else { SHORT_EVICTIONS };
+        for plan in plans {
+            summary.add("full disk with eviction", eviction::run(setup, *plan).await);
+        }
     }
     if is_selected(TortureTest::DiskPressure) {
         summary

@@ -24,6 +24,7 @@ mod cli;
 mod cluster;
 mod command;
 mod disk_pressure;
+mod eviction;
 mod feed;
 mod filler;
 mod full_cache;

@@ -25,6 +25,7 @@ pub(crate) struct ClusterView<E: Replica> {
     lifecycle: Arc<Lifecycle>,
     leadership: Arc<Leadership<E>>,
     poll_replies: Arc<PollReplies>,
+    cache_settings: Option<String>,
 }
 
 impl<E: Replica> ClusterView<E> {
@@ -43,6 +44,7 @@ impl<E: Replica> ClusterView<E> {
             lifecycle: Arc::clone(lifecycle),
             leadership: Arc::clone(leadership),
             poll_replies: Arc::clone(poll_replies),
+            cache_settings: resources.cache_settings.clone(),
         }
     }
 
@@ -104,6 +106,7 @@ impl<E: Replica> ClusterView<E> {
         health: Option<(StoreState, Option<String>)>,
     ) {
         member.last_contact = Some(Duration::ZERO);
+        member.cache_settings.clone_from(&self.cache_settings);
         member.is_excluded = self.lifecycle.exclusion().rejection_reason().is_some();
         member.lag = self.poll_replies.lag(self.engine.applied().number);
 
@@ -124,6 +127,7 @@ impl<E: Replica> ClusterView<E> {
             let node = &reply.node;
             member.state = Some(node.state);
             member.is_excluded = node.eligibility == LeaderEligibility::Excluded;
+            member.cache_settings.clone_from(&node.cache_settings);
             member.problem = node.problem.clone();
             if member.problem.is_none() && node.state == StoreState::Stopping {
                 member.problem = Some("the node is shutting down".to_owned());

@@ -54,6 +54,7 @@ impl<E: Replica> LocalMember<E> {
             peers: reports.collect(),
             sync_delay: log.raft_log.sync_delay(),
             free_bytes: engine.free_bytes(),
+            cache_settings: self.resources.cache_settings.clone(),
         }
     }
 

@@ -35,7 +35,7 @@ const UNCONFIRMED: &str = "the write was proposed but not confirmed";
 
 /// The leader's side of a write.
 pub(crate) struct LeaderWrites<E: Replica> {
-    /// Delays a forwarded batch while transactions on this node use its keys.
+    /// Delays a forwarded batch while transactions on this node use its keys, or the cache is full.
     write_gate: OnceLock<Arc<dyn WriteGate>>,
     /// The queue of forwarded batches that need the service tier.
     merge_queue: Mutex<Option<mpsc::Sender<ForwardedMerge>>>,
@@ -78,8 +78,10 @@ impl<E: Replica> LeaderWrites<E> {
     ) -> WriteReply<Outcome> {
         let receipts = Vec::from_iter(id.map(|id| (id, Receipt::Outcome)));
         let batch = Arc::new(batch.with_receipts(receipts));
-        if let Some(wait) = self.write_gate.get().and_then(|gate| gate.wait_for(&batch)) {
-            wait.await;
+        if let Some(wait) = self.write_gate.get().and_then(|gate| gate.wait_for(&batch, class))
+            && let Err(error) = wait.await
+        {
+            return WriteReply::Done(Err(error));
         }
 
         match self.write_locally(Arc::clone(&batch), class).await {

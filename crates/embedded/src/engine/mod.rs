@@ -30,8 +30,8 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Budget, CompactionReporter, DiskShortage, EngineError, Position,
-    ReservedRead, ResponseReservation, SpaceClass, TimeLimits,
+    ArchiveRole, ArchiveSource, Budget, CacheRoom, CompactionReporter, DiskShortage, EngineError,
+    Position, ReservedRead, ResponseReservation, SpaceClass, TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -380,6 +380,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Returns the free and used disk space, or `None` if the engine does not use a disk.
     fn disk_usage(&self) -> Option<DiskUsage> {
+        None
+    }
+
+    /// See [`Maintenance::cache_room`](kvstore_storage::Maintenance::cache_room).
+    fn cache_room(&self) -> Option<CacheRoom> {
         None
     }
 

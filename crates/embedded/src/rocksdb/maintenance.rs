@@ -72,6 +72,8 @@ impl Maintenance {
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
             replaced_entries: replaced_entries.into(),
+            cache_needs_room: false.into(),
+            clean_rounds: AtomicU64::new(0),
             stop: Default::default(),
         });
         let (requests, received) = mpsc::channel();
@@ -116,6 +118,14 @@ impl Maintenance {
 
     pub(super) fn throttle(&self) -> &CompactionThrottle {
         &self.throttle
+    }
+
+    pub(super) fn set_cache_needs_room(&self, needs_room: bool) {
+        self.compactor.cache_needs_room.store(needs_room, Ordering::Relaxed);
+    }
+
+    pub(super) fn clean_rounds(&self) -> u64 {
+        self.compactor.clean_rounds.load(Ordering::Relaxed)
     }
 
     pub(super) fn damage(&self) -> Option<String> {

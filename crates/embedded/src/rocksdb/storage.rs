@@ -257,6 +257,16 @@ impl StorageEngine for RocksStorage {
         self.maintenance.as_ref().map_or(0, |maintenance| maintenance.space().bytes())
     }
 
+    fn set_cache_needs_room(&self, needs_room: bool) {
+        if let Some(maintenance) = &self.maintenance {
+            maintenance.set_cache_needs_room(needs_room);
+        }
+    }
+
+    fn clean_rounds(&self) -> u64 {
+        self.maintenance.as_ref().map_or(0, Maintenance::clean_rounds)
+    }
+
     fn unflushed_bytes(&self) -> u64 {
         property_sum(&self.db, MEMTABLE_BYTES)
     }

@@ -125,9 +125,10 @@ impl WorkingSpace {
         self.backlog_percent.load(Ordering::Relaxed)
     }
 
-    /// Returns the free space below which the store rejects new data.
-    pub(super) fn threshold_bytes(&self) -> u64 {
-        threshold_bytes(self.floor_bytes, self.bytes())
+    /// Returns the free space below which the disk alert fires. It is twice the threshold at which the
+    /// store rejects new data.
+    pub(super) fn alert_bytes(&self) -> u64 {
+        threshold_bytes(self.floor_bytes, self.bytes()).saturating_mul(2)
     }
 
     pub(super) fn free_bytes(&self) -> u64 {

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, BusyKeys, ChangeFeed, Checkpoint, ClientPresence, Clock,
+    ArchiveRole, ArchiveSource, BusyKeys, CacheRoom, ChangeFeed, Checkpoint, ClientPresence, Clock,
     ClusterNode, CompactionReporter, KeyTurn, LastWrites, Maintenance, NO_CHANGE_FEED,
     NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
     Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
@@ -284,6 +284,10 @@ impl<E: Engine> Maintenance for EmbeddedStore<E> {
 
     async fn compact(&self, reporter: CompactionReporter) {
         self.reads.compact(reporter).await;
+    }
+
+    fn cache_room(&self) -> Option<CacheRoom> {
+        self.engine.cache_room()
     }
 
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {

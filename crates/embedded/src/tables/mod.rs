@@ -176,6 +176,15 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         0
     }
 
+    /// Makes the engine reclaim garbage as if the disk were nearly full. Cache writes keep the disk from
+    /// getting that full, because they wait much earlier.
+    fn set_cache_needs_room(&self, _needs_room: bool) {}
+
+    /// Counts the times that the engine has searched for garbage and found nothing to reclaim.
+    fn clean_rounds(&self) -> u64 {
+        0
+    }
+
     /// Starts reclaiming the space of all deleted rows, if the engine does not free it at once.
     fn compact(&self, reporter: CompactionReporter) {
         reporter.finish(Ok(()));

@@ -31,6 +31,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
             "kvstore_failing_jobs",
         ],
     ),
+    ("Eviction", &["kvstore_evict"]),
     ("Write-ahead log", &["kvstore_engine_wal_", "kvstore_log_sync_"]),
     ("Storage engine (RocksDB)", &["kvstore_engine_"]),
     ("Backups and archiving", &["kvstore_archive_", "kvstore_backup_"]),

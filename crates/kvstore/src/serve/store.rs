@@ -51,6 +51,7 @@ async fn open_data_dir(
             age: Duration::from_secs(settings.changes_kept_hours * 3_600),
         },
         archive_retention_bytes: settings.archive.location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
+        cache: settings.eviction.cache(),
         time_limits: settings.time_limits(),
         ..EmbeddedConfig::new(&settings.data_dir)
     };

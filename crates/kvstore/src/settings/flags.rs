@@ -16,6 +16,7 @@ use super::{
     backup::BackupSettings,
     cache::CacheSettings,
     database::DatabaseSettings,
+    eviction::EvictionSettings,
     listen::{RedisListen, parse_listen, parse_redis_listen},
     parse_mib,
     tls::TlsSettings,
@@ -27,7 +28,7 @@ pub(super) const CACHE: &str = "Redis cache";
 pub(super) const POSTGRES: &str = "PostgreSQL";
 pub(super) const TLS: &str = "TLS";
 const CLUSTER: &str = "Cluster";
-const LIMITS: &str = "Limits and retention";
+pub(super) const LIMITS: &str = "Limits and retention";
 pub(super) const BACKUP: &str = "Backups and archiving";
 const ACCESS: &str = "Access control";
 
@@ -173,6 +174,10 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
+
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) eviction: EvictionSettings,
 
     /// Amount of log to retain for the change feed, in MiB
     ///

@@ -8,6 +8,7 @@ mod backup;
 mod cache;
 mod database;
 mod environment;
+mod eviction;
 mod file;
 mod flags;
 mod listen;
@@ -84,8 +85,8 @@ impl ServerSettings {
         if self.time_limits == "long" { TimeLimits::LONG } else { TimeLimits::PRODUCTION }
     }
 
-    /// Applies `--port` to the listen address, and converts CORS origins to the format that
-    /// browsers send.
+    /// Applies `--port` to the listen address, converts CORS origins to the format that browsers
+    /// send, and trims the cache prefixes.
     fn normalized(mut self) -> Self {
         if let Some(port) = self.port {
             self.listen.set_port(port);
@@ -93,6 +94,7 @@ impl ServerSettings {
         for origin in &mut self.cors_origins {
             *origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
         }
+        self.eviction.normalize();
         self
     }
 
@@ -110,6 +112,7 @@ impl ServerSettings {
         self.check_memory_budget()?;
         self.check_request_limits()?;
         self.check_disk_limits()?;
+        self.eviction.check(self.storage)?;
         self.check_election_timeout()?;
         self.check_secrets()?;
         self.check_listeners()

@@ -3,6 +3,7 @@
 
 mod archive;
 mod backup;
+mod cache;
 mod cli;
 mod clients;
 mod clocks;

@@ -19,15 +19,21 @@ use crate::{
     node::channels::{Channels, SubscriptionKind},
 };
 
-/// The events to which a client may subscribe. Nothing is ever evicted, so a subscriber to `evicted`
-/// misses nothing.
-const EVENTS: [&str; 4] = ["set", "del", "expired", "evicted"];
+/// The events to which a client may subscribe. An eviction is sent as `del`, so a subscriber to
+/// `evicted` is accepted only if the server has no cache.
+const fn accepted_events(has_cache: bool) -> &'static [&'static str] {
+    if has_cache { &["set", "del", "expired"] } else { &["set", "del", "expired", "evicted"] }
+}
 
 const NEVER_SENT: &str = "ERR this keyspace event is never sent; subscribe to set, del or expired \
     instead, as in __keyevent@0__:set, which covers every write that leaves its key in place";
 
 /// Fails if a channel or a pattern asks only for notifications that are never sent.
-pub(crate) fn check_topic(kind: SubscriptionKind, topic: &[u8]) -> Result<(), CommandError> {
+pub(crate) fn check_topic(
+    kind: SubscriptionKind,
+    topic: &[u8],
+    has_cache: bool,
+) -> Result<(), CommandError> {
     if let Some(name) = topic.strip_prefix(b"__keyspace@0__:") {
         return DatabaseNumber::default().check_name(name);
     }
@@ -37,7 +43,9 @@ pub(crate) fn check_topic(kind: SubscriptionKind, topic: &[u8]) -> Result<(), Co
 
     let pattern = if kind == SubscriptionKind::Pattern { Some(Glob::new(topic)?) } else { None };
     let mut channels = DatabaseNumber::all().flat_map(|database| {
-        EVENTS.map(|event| channel_name("keyevent", database, event.as_bytes()))
+        accepted_events(has_cache)
+            .iter()
+            .map(move |event| channel_name("keyevent", database, event.as_bytes()))
     });
     let is_sent = match pattern {
         Some(pattern) => channels.any(|channel| pattern.matches(&channel)),

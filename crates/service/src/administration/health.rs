@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kvstore_storage::{
-    ArchiveHealth, StoreState, StoreStatus, job_health, limits::CLOCK_TOLERANCE_MICROS,
+    ArchiveHealth, ClusterStatus, StoreState, StoreStatus, job_health,
+    limits::CLOCK_TOLERANCE_MICROS,
 };
 
 use crate::{BackupHealth, OtherNodes, Service};
@@ -83,8 +84,12 @@ impl Service {
         let clock_ahead_seconds = is_clock_wrong.then_some(status.clock_ahead_micros / 1_000_000);
 
         let damage = status.damage.clone().or_else(|| self.backup_tracker.damage());
-        let warnings =
-            [damage, clock_ahead_seconds.map(describe_clock_difference), job_health::problem()];
+        let warnings = [
+            damage,
+            clock_ahead_seconds.map(describe_clock_difference),
+            job_health::problem(),
+            status.cluster.as_mut().and_then(report_other_cache_settings),
+        ];
         let has_warning = warnings.iter().any(Option::is_some);
 
         let problems = status.problem.into_iter().chain(warnings.into_iter().flatten());
@@ -100,6 +105,33 @@ impl Service {
             archive: self.archive.as_ref().and_then(|archive| archive.health()),
         }
     }
+}
+
+/// Adds a problem to each node whose cache settings differ from the leader's, and describes those nodes.
+/// A failover to such a node would change which keys are evicted.
+fn report_other_cache_settings(cluster: &mut ClusterStatus) -> Option<String> {
+    let expected = cluster.leader()?.cache_settings.clone();
+    let describe = |settings: &Option<String>| settings.clone().unwrap_or("no cache".into());
+
+    let mut differences = Vec::new();
+    for node in &mut cluster.nodes {
+        if node.state.is_none() || node.cache_settings == expected {
+            continue;
+        }
+
+        let difference = format!(
+            "node {:016x} has {}, but the leader has {}; give all nodes the same cache settings",
+            node.id,
+            describe(&node.cache_settings),
+            describe(&expected)
+        );
+        node.problem = Some(match node.problem.take() {
+            Some(problem) => format!("{problem}; {difference}"),
+            None => difference.clone(),
+        });
+        differences.push(difference);
+    }
+    (!differences.is_empty()).then(|| differences.join("; "))
 }
 
 fn describe_clock_difference(ahead_seconds: i64) -> String {

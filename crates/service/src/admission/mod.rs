@@ -1,6 +1,7 @@
 //! The state with which a session decides whether a request may run under load or on a full disk.
 
 pub(crate) mod backup_limiter;
+pub(crate) mod cache;
 pub(crate) mod large_reads;
 pub(crate) mod load;
 pub(crate) mod low_space;

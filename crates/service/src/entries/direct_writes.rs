@@ -64,13 +64,22 @@ impl Session<'_> {
 
         items.extend(names.iter().map(LongName::to_item));
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
-        if is_divisible && self.store.spans_shards(&batch) {
+        if is_divisible && (self.store.spans_shards(&batch) || self.hides_cache_writes(&batch)) {
             return Ok(false);
         }
 
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
         self.scheduler.write_ignoring_locks(&Arc::new(batch), claim).await?;
         Ok(true)
+    }
+
+    /// Returns whether the leader would get cache writes and durable writes in one batch. It would take
+    /// them for an atomic batch, which it must accept even if the cache has no room.
+    fn hides_cache_writes(&self, batch: &WriteBatch) -> bool {
+        self.scheduler
+            .state
+            .cache()
+            .is_some_and(|cache| self.is_follower() && cache.is_mixed(batch))
     }
 
     /// Returns whether an item is a permitted, unconditional put that would publish no message.

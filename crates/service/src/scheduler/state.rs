@@ -4,10 +4,13 @@
 //! transactions that hold its keys. The batch of a follower that has borrowed the locks passes
 //! without waiting.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use futures_util::future::BoxFuture;
-use kvstore_storage::WriteGate;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use kvstore_storage::{SpaceClass, StoreError, WriteGate};
 use kvstore_types::{Mutation, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +19,7 @@ use super::{
     returning_clients::ReturningClients, threads::ThreadPools, transaction::BoxedTransaction,
     watched_keys::WatchedKeys,
 };
-use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
+use crate::{admission::cache::CacheGate, limits::PLAIN_WRITE_WAIT_MS_MAX};
 
 #[derive(Default)]
 pub(crate) struct TransactionState {
@@ -26,6 +29,7 @@ pub(crate) struct TransactionState {
     pub(super) returning: ReturningClients,
     pub(super) lent: LentLocks,
     pub(crate) watches: Arc<WatchedKeys>,
+    cache: OnceLock<CacheGate>,
     /// Canceled near the end of a shutdown, after which no write waits for a lock.
     closed: CancellationToken,
 }
@@ -41,13 +45,19 @@ impl TransactionState {
     pub(super) fn is_closed(&self) -> bool {
         self.closed.is_cancelled()
     }
-}
 
-/// A write waits only for the transactions that hold its keys when it arrives, and a transaction
-/// conflicts only with the writes that arrived before it had its locks. Neither can starve. On a
-/// follower, that requires a turn (`group/turn.rs`).
-impl WriteGate for TransactionState {
-    fn wait_for(&self, batch: &WriteBatch) -> Option<BoxFuture<'static, ()>> {
+    pub(crate) fn set_cache(&self, cache: CacheGate) {
+        self.cache.get_or_init(|| cache);
+    }
+
+    pub(crate) fn cache(&self) -> Option<&CacheGate> {
+        self.cache.get()
+    }
+
+    /// A write waits only for the transactions that hold its keys when it arrives, and a transaction
+    /// conflicts only with the writes that arrived before it had its locks. Neither can starve. On a
+    /// follower, that requires a turn (`group/turn.rs`).
+    pub(super) fn wait_for_locks(&self, batch: &WriteBatch) -> Option<BoxFuture<'static, ()>> {
         let written = batch.items().iter().filter(|item| item.mutation != Mutation::Check);
         let releases = self.locks.releases_of(written.map(|item| &item.key));
         if releases.is_empty() || self.lent.is_from_holder(batch) {
@@ -64,6 +74,29 @@ impl WriteGate for TransactionState {
         Some(Box::pin(async move {
             // It is safe to stop waiting, because each transaction validates its reads.
             let _ = tokio::time::timeout(limit, released).await;
+        }))
+    }
+}
+
+impl WriteGate for TransactionState {
+    fn wait_for(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Option<BoxFuture<'_, Result<(), StoreError>>> {
+        let room = self.cache().and_then(|cache| cache.admit(batch, class.into()));
+        let Some(room) = room else {
+            let locks = self.wait_for_locks(batch)?;
+            return Some(Box::pin(locks.map(Ok)));
+        };
+
+        let batch = Arc::clone(batch);
+        Some(Box::pin(async move {
+            room.await?;
+            if let Some(locks) = self.wait_for_locks(&batch) {
+                locks.await;
+            }
+            Ok(())
         }))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{SpaceClass, WriteGate as _};
+use kvstore_storage::SpaceClass;
 use kvstore_structures::ServiceError;
 use kvstore_types::{FailedCondition, FailedPatch, Outcome, WriteBatch};
 
@@ -23,19 +23,23 @@ impl Scheduler {
         batch: &Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        if let Some(wait) = self.state.wait_for(batch) {
+        if let Some(wait) = self.state.wait_for_locks(batch) {
             wait.await;
         }
         self.write_ignoring_locks(batch, class.into()).await
     }
 
     /// Writes a batch whose key locks the caller holds or has checked. `claim` matters only if the
-    /// store is low on disk space.
+    /// store is low on disk space or the cache is full.
     pub(crate) async fn write_ignoring_locks(
         &self,
         batch: &Arc<WriteBatch>,
         claim: SpaceClaim,
     ) -> Result<BatchWriteOutcome, ServiceError> {
+        if let Some(room) = self.state.cache().and_then(|cache| cache.admit(batch, claim)) {
+            room.await?;
+        }
+
         let outcome = match self.views.store.write(Arc::clone(batch)).await {
             // The low-space policy may accept the batch after all. A batch of deletes has nothing
             // to gain from it, because the store already treats that batch as a removal.

@@ -10,8 +10,8 @@ use std::{
 };
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
-    StoreError, SystemClock, TimeLimits,
+    ArchiveControl, Budget, CacheSettings, Clock, CompactionProgress, RejectionReason, Reservation,
+    Store, StoreError, SystemClock, TimeLimits,
 };
 use kvstore_structures::{
     Caller, CollectionSettings, Permission, ServiceError, SharedPages, TransactionView, ViewSource,
@@ -23,7 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     OtherNodes, SlowLog, SlowRequest, TokenCache,
-    admission::{backup_limiter::BackupLimiter, load::NodeLoad, uploads::Uploads},
+    admission::{
+        backup_limiter::BackupLimiter, cache::CacheGate, load::NodeLoad, uploads::Uploads,
+    },
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     monitoring::backup_tracker::BackupTracker,
     scheduler::Scheduler,
@@ -126,6 +128,13 @@ impl Service {
     #[must_use]
     pub fn with_archive(self, archive: Arc<dyn ArchiveControl>) -> Self {
         Self { archive: Some(archive), ..self }
+    }
+
+    /// Declares the keys that are evicted. Each prefix must pass [`crate::check_cache_prefix`].
+    #[must_use]
+    pub fn with_cache(self, settings: CacheSettings) -> Self {
+        self.scheduler.state.set_cache(CacheGate::new(settings, self.limits.time.queue_wait));
+        self
     }
 
     /// Sets the settings of collections.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::{ArchiveSource, Checkpoint, CompactionReporter, StoreError};
+use crate::{ArchiveSource, CacheRoom, Checkpoint, CompactionReporter, StoreError};
 
 /// The result of [`Store::maintenance`](crate::Store::maintenance).
 #[async_trait]
@@ -18,6 +18,9 @@ pub trait Maintenance: Send + Sync {
 
     /// Starts reclaiming the disk space of deleted data.
     async fn compact(&self, reporter: CompactionReporter);
+
+    /// Returns the disk space, if the store was opened with a cache. This is cheap.
+    fn cache_room(&self) -> Option<CacheRoom>;
 
     /// Returns the source for continuous archiving, if the store was opened with an archive.
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>>;

@@ -6,6 +6,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod backing_store;
+pub(crate) mod cache_room;
 pub(crate) mod change_feed;
 pub(crate) mod client_presence;
 pub(crate) mod cluster;

@@ -62,6 +62,22 @@ const FACTS = {
   },
 };
 
+/**
+ * Describes the keys under `--cache-prefix`. Only a server that has them reports their metrics.
+ * @param {Samples | undefined} samples
+ * @param {Health | null} health
+ * @returns {[string, Fact][]}
+ */
+function evictionFacts(samples, health) {
+  const limit = samples?.get("kvstore_evictable_limit_bytes");
+  if (!samples || !health || limit === undefined) return [];
+  if (health.cluster.replication_enabled && health.cluster.role !== "leader") {
+    return [["Evictable keys", { value: "On", detail: "Only the leader reports their size" }]];
+  }
+  const evicted = counted(samples.get("kvstore_evicted_keys_total") ?? 0, "key");
+  return [["Evictable keys", { value: size(samples.get("kvstore_evictable_bytes") ?? 0), detail: `Limit ${size(limit)}, ${evicted} evicted` }]];
+}
+
 /** @type {(history: History | undefined, signal: AbortSignal) => Promise<History>} */
 const readMetrics = async (history, signal) => record(history, has("metrics") ? await api.metrics(signal) : "", Date.now() / 1000);
 
@@ -71,8 +87,9 @@ const readMetrics = async (history, signal) => record(history, has("metrics") ? 
  */
 export function Overview({ health }) {
   const { value: history, error } = usePoll(readMetrics, []);
-  const facts = Object.entries(FACTS).map(([title, describe]) => {
-    const { value, detail, isBad } = health ? describe(health, history?.samples, history?.points) : { value: "–" };
+  /** @type {[string, Fact][]} */
+  const described = Object.entries(FACTS).map(([title, describe]) => [title, health ? describe(health, history?.samples, history?.points) : { value: "–" }]);
+  const facts = [...described, ...evictionFacts(history?.samples, health)].map(([title, { value, detail, isBad }]) => {
     return html`<div class="panel"><dt>${title}</dt><dd><strong class=${isBad ? "bad" : ""}>${value}</strong>${detail}</dd></div>`;
   });
   return html`<main class="overview">

@@ -6,8 +6,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, ClusterNode, CompactionReporter, ForwardTopic,
-    ForwardedMerge, ForwardedRequest, Maintenance, MembershipChange, StoreError, WriteGate,
+    ArchiveRole, ArchiveSource, CacheRoom, Checkpoint, ClusterNode, CompactionReporter,
+    ForwardTopic, ForwardedMerge, ForwardedRequest, Maintenance, MembershipChange, StoreError,
+    WriteGate,
 };
 use tokio::sync::mpsc;
 
@@ -72,6 +73,10 @@ impl<E: Replica> Maintenance for ClusterStore<E> {
 
     async fn compact(&self, reporter: CompactionReporter) {
         self.member.reads.compact(reporter).await;
+    }
+
+    fn cache_room(&self) -> Option<CacheRoom> {
+        self.member.resources.engine.cache_room()
     }
 
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {

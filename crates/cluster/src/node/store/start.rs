@@ -75,6 +75,7 @@ impl<E: Replica> ClusterStore<E> {
             clock: Arc::new(ClusterClock::new(clock)),
             timing,
             budget: config.budget.clone(),
+            cache_settings: config.cache.as_ref().map(ToString::to_string),
         };
         let member =
             LocalMember::new(resources, config, membership.nodes, membership.listener_problem)?;

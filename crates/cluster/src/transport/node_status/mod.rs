@@ -51,6 +51,8 @@ pub(crate) struct NodeStatus {
     pub(crate) sync_delay: Duration,
     /// The node's free disk space.
     pub(crate) free_bytes: u64,
+    /// The node's cache settings. Version 0.2.0 has no cache, and omits this field.
+    pub(crate) cache_settings: Option<String>,
 }
 
 /// One node's view of another member.
@@ -121,6 +123,7 @@ impl NodeStatus {
 
         out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
         out.put_varint(self.free_bytes);
+        put_text(&mut out, self.cache_settings.as_deref());
         out.into()
     }
 
@@ -148,6 +151,7 @@ impl NodeStatus {
             peers: take_list(body, PeerReport::decode)?,
             sync_delay: Duration::from_millis(body.take_varint()?),
             free_bytes: body.take_varint()?,
+            cache_settings: if body.is_empty() { None } else { take_text(body)? },
         })
     }
 }

@@ -3,6 +3,8 @@
 use super::*;
 use crate::raft_types::log_id;
 
+const CACHE_SETTINGS: &str = "--cache-prefix db1:";
+
 fn node_status() -> NodeStatus {
     let peer = PeerReport {
         id: 8,
@@ -30,6 +32,7 @@ fn node_status() -> NodeStatus {
         peers: vec![peer],
         sync_delay: Duration::from_millis(3),
         free_bytes: 4,
+        cache_settings: Some(CACHE_SETTINGS.into()),
     }
 }
 
@@ -44,7 +47,13 @@ fn fields_of_a_later_version_are_ignored() {
 #[test]
 fn truncated_status_is_rejected() {
     let encoded = node_status().encode();
-    for length in 0..encoded.len() {
+    let without_cache = encoded.len() - CACHE_SETTINGS.len() - 1;
+    assert_eq!(
+        NodeStatus::decode(&encoded[..without_cache]),
+        Ok(NodeStatus { cache_settings: None, ..node_status() }),
+        "the status of version 0.2.0 ends here"
+    );
+    for length in (0..encoded.len()).filter(|length| *length != without_cache) {
         assert!(NodeStatus::decode(&encoded[..length]).is_err(), "{length} bytes");
     }
 }

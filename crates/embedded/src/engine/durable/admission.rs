@@ -78,7 +78,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    fn unflushed_bytes(&self) -> u64 {
+    pub(super) fn unflushed_bytes(&self) -> u64 {
         self.dirty.bytes() + self.storage().unflushed_bytes()
     }
 }

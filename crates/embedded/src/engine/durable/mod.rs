@@ -49,8 +49,8 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position, ReservedRead,
-    TimeLimits,
+    ArchiveSource, CacheRoom, CompactionReporter, DiskShortage, EngineError, Position,
+    ReservedRead, TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -76,6 +76,7 @@ use super::{
 };
 use crate::{
     disk::{
+        cache_plan::{CachePlan, DiskReading},
         free_space::{WriteAvailability, threshold_bytes},
         reserve,
         usage::used_bytes_at,
@@ -98,6 +99,9 @@ pub struct DurableEngine<T: StorageEngine> {
     context: EngineContext,
     /// The size of the data directory when it was last measured.
     used_bytes: AtomicU64,
+    /// That size plus the space that was free at the same time.
+    capacity_bytes: AtomicU64,
+    cache_plan: Option<CachePlan>,
 }
 
 impl<T: StorageEngine> DurableEngine<T> {
@@ -351,7 +355,15 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
-        self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
+        let used_bytes = used_bytes_at(self.context.directory.root());
+        let capacity_bytes = used_bytes.saturating_add(self.context.space.measure());
+        self.used_bytes.store(used_bytes, Ordering::Relaxed);
+        self.capacity_bytes.store(capacity_bytes, Ordering::Relaxed);
+
+        if let Some(room) = self.cache_room() {
+            let needs_room = room.cache_free_bytes <= room.live_bytes_max / 2;
+            self.database.load().storage().set_cache_needs_room(needs_room);
+        }
 
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
@@ -404,6 +416,28 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             data_bytes: database.storage().used_bytes(),
             shortfall_bytes: database.disk.shortfall_bytes(database.storage()),
         })
+    }
+
+    fn cache_room(&self) -> Option<CacheRoom> {
+        let plan = self.cache_plan.as_ref()?;
+        let database = self.database.load();
+        let storage = database.storage();
+
+        // In a cluster, the data must also fit on the other nodes that a commit needs.
+        let unflushed_bytes = database.unflushed_bytes();
+        let local_free_bytes = self.context.space.measure();
+        let free_bytes = local_free_bytes.min(database.log.replica_free_bytes());
+        let capacity_bytes = self.capacity_bytes.load(Ordering::Relaxed);
+
+        Some(plan.room(DiskReading {
+            capacity_bytes: capacity_bytes.saturating_sub(local_free_bytes - free_bytes),
+            free_bytes,
+            file_bytes: storage.used_bytes(),
+            unflushed_bytes,
+            log_bytes: database.log.stats().bytes(),
+            working_bytes: storage.working_bytes(),
+            clean_rounds: storage.clean_rounds(),
+        }))
     }
 
     #[expect(

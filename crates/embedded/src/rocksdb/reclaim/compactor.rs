@@ -7,7 +7,10 @@
 use std::{
     fs,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,10 @@ pub(crate) struct Compactor {
     pub(crate) checkpoints: PathBuf,
     /// How many entries may have been overwritten or deleted since their last sweep began.
     pub(crate) replaced_entries: AtomicU64,
+    /// Whether cache writes wait, or soon will, until garbage is reclaimed.
+    pub(crate) cache_needs_room: AtomicBool,
+    /// The number of rounds that have found nothing to reclaim.
+    pub(crate) clean_rounds: AtomicU64,
     pub(crate) stop: StopSignal,
 }
 

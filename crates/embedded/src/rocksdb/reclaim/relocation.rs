@@ -65,10 +65,10 @@ impl Compactor {
 
     /// Returns how many bytes one relocation should copy if `room` bytes are available for blobs.
     fn relocation_limit(&self, room: u64) -> u64 {
-        // The threshold is the free space below which the store rejects new data. A relocation
-        // prefers to use a third of the space above it, within the following bounds.
-        let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        let preferred = spare / 3;
+        // Each copied byte lowers the free space by one byte, and can raise the level of the disk alert
+        // by two. A quarter of the space above that level therefore does not fire the alert.
+        let spare = self.space.free_bytes().saturating_sub(self.space.alert_bytes());
+        let preferred = spare / 4;
 
         // The lower bound allows progress without spare space. It is at most an eighth of the room,
         // because queue workers keep writing below the threshold and need most of that space.

@@ -16,6 +16,7 @@ const LOW_SPACE_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct ReclaimSchedule {
     last_round_at: Instant,
+    written_at_last_round: u64,
     last_result: Result<RoundOutcome, CompactionError>,
     sweeps: SweepSchedule,
     /// Whether the write rate was high in the interval that ended at `rate_measured_at`.
@@ -28,6 +29,7 @@ impl ReclaimSchedule {
         let now = Instant::now();
         Self {
             last_round_at: now,
+            written_at_last_round: 0,
             last_result: Ok(RoundOutcome::NothingToRelocate),
             sweeps: SweepSchedule::new(),
             is_busy: false,
@@ -46,13 +48,27 @@ impl ReclaimSchedule {
     pub(crate) fn run_if_due(&mut self, compactor: &Compactor, written_bytes: &AtomicU64) {
         self.measure_write_rate(written_bytes);
         let urgency = self.urgency(compactor);
-        if self.last_round_at.elapsed() < self.interval(urgency) {
+
+        // The room of a cache on a small volume lasts for less than a second.
+        let written = written_bytes.load(Ordering::Relaxed);
+        let is_cache_waiting = written != self.written_at_last_round
+            && compactor.cache_needs_room.load(Ordering::Relaxed);
+        if !is_cache_waiting && self.last_round_at.elapsed() < self.interval(urgency) {
             return;
         }
 
         self.last_round_at = Instant::now();
+        self.written_at_last_round = written;
         let result = compactor.run_round(&mut self.sweeps, urgency);
         record_round_health(&result);
+
+        // A busy store tolerates too much garbage for its size to say how much data is live.
+        let is_clean = result == Ok(RoundOutcome::NothingToRelocate)
+            && urgency != Urgency::Busy
+            && self.sweeps.has_nothing_to_do();
+        if is_clean {
+            compactor.clean_rounds.fetch_add(1, Ordering::Relaxed);
+        }
 
         if result == Err(CompactionError::NoRoom) {
             // Give up the file that reserves disk space, because only a compaction can free more.
@@ -78,8 +94,8 @@ impl ReclaimSchedule {
     }
 
     fn urgency(&self, compactor: &Compactor) -> Urgency {
-        // Space is low below twice the threshold at which the store rejects new data.
-        if compactor.space.free_bytes() / 2 < compactor.space.threshold_bytes() {
+        let is_low = compactor.space.free_bytes() < compactor.space.alert_bytes();
+        if is_low || compactor.cache_needs_room.load(Ordering::Relaxed) {
             Urgency::LowOnSpace
         } else if self.is_busy {
             Urgency::Busy

@@ -29,11 +29,22 @@ pub(super) struct SweepSchedule {
     /// The duration of the last steps that freed too little.
     wasted: Duration,
     wasted_at: Instant,
+    /// Whether the last call of `advance` checked every column family, and found no sweep to run.
+    has_nothing_to_do: bool,
 }
 
 impl SweepSchedule {
     pub(crate) fn new() -> Self {
-        Self { running: Vec::new(), wasted: Duration::ZERO, wasted_at: Instant::now() }
+        Self {
+            running: Vec::new(),
+            wasted: Duration::ZERO,
+            wasted_at: Instant::now(),
+            has_nothing_to_do: false,
+        }
+    }
+
+    pub(super) const fn has_nothing_to_do(&self) -> bool {
+        self.has_nothing_to_do
     }
 
     /// Returns whether a sweep that has started may take its next step.
@@ -53,10 +64,12 @@ impl SweepSchedule {
         compactor: &Compactor,
         urgency: Urgency,
     ) -> Vec<CompactionError> {
+        self.has_nothing_to_do = false;
         if self.is_resting(urgency) {
             return Vec::new();
         }
 
+        self.has_nothing_to_do = true;
         let mut errors = Vec::new();
         let mut wasted = Duration::ZERO;
         for files in FileSet::read_all(&compactor.db) {
@@ -93,6 +106,8 @@ impl SweepSchedule {
         else {
             return Ok(TimeSpent::Wasted);
         };
+
+        self.has_nothing_to_do = false;
         let Some(step) = sweep.step(compactor)? else {
             self.running.retain(|sweep| sweep.family() != files.family);
             return Ok(TimeSpent::Wasted);

@@ -120,6 +120,12 @@ fn build_service(
     if let Some(archiver) = archiver {
         service = service.with_archive(archiver.control());
     }
+    if let Some(cache) = settings.eviction.cache() {
+        for prefix in cache.prefixes() {
+            tracing::info!(prefix, "the keys with this prefix are a cache, and may be evicted");
+        }
+        service = service.with_cache(cache);
+    }
     if let Some(token) = &settings.token {
         service.token_cache().set_root(token);
     }

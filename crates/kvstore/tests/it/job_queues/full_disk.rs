@@ -42,6 +42,13 @@ fn queue_of_the_http_clients_drains() {
     drains(&[], &format!("CLIENT='{client}' node http_full_disk.mjs"));
 }
 
+#[test]
+fn celery_shares_a_small_volume_with_the_cache_of_django() {
+    let (server, _volume) = crate::cache::volumes::start(&[("KVSTORE_CACHE_PREFIX", "db1:")]);
+    let urls = [format!("redis://127.0.0.1:{}", port(&server))];
+    expect_exit(&run_scenario(&[PackageSet::Frameworks], "python django_cache.py", &urls), 0);
+}
+
 mod with_reserve {
     use super::{PackageSet, expect_exit, port, run_scenario};
     use crate::{

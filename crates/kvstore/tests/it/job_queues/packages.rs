@@ -13,6 +13,8 @@ pub(crate) enum PackageSet {
     Arq,
     /// The libraries that use stream consumer groups.
     StreamsPython,
+    /// Django and Celery.
+    Frameworks,
     Traefik,
     BasicNode,
     ExtendedNode,
@@ -29,6 +31,7 @@ impl PackageSet {
             Self::ExtendedPython => on_path("queues-python-extended"),
             Self::Arq => on_path("queues-arq"),
             Self::StreamsPython => on_path("queues-python-streams"),
+            Self::Frameworks => on_path("redis-python"),
             Self::Traefik => on_path("queues-traefik"),
             Self::BasicNode => node("queues-node"),
             Self::ExtendedNode => node("queues-node-extended"),

@@ -19,10 +19,14 @@ pub(crate) struct SmallVolume {
 impl SmallVolume {
     /// Starts a server with a Redis port on a volume of 1 GiB.
     pub(crate) fn start(environment: &[(&str, &str)]) -> (ServerProcess, Self) {
+        Self::start_with_size(1_024, environment)
+    }
+
+    pub(crate) fn start_with_size(mib: u64, environment: &[(&str, &str)]) -> (ServerProcess, Self) {
         let mount_point = TempDir::new().expect("a directory");
         let path = mount_point.path().display();
         let line = format!(
-            "mount -o remount,size=1g,nr_inodes=1000 '{path}' && \
+            "mount -o remount,size={mib}m,nr_inodes=1000 '{path}' && \
              exec '{BINARY}' serve --listen {} --data-dir '{path}/data' --redis-listen 127.0.0.1:0",
             free_address()
         );

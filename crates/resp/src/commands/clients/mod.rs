@@ -246,7 +246,7 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             client.no_evict = parse_on_off(mode)?;
             Ok(Reply::OK)
         }
-        // Keys are never evicted, so there is no access time to update.
+        // Eviction goes by the time of the last write, so there is no access time to update.
         ("no-touch", [mode]) => parse_on_off(mode).map(|_| Reply::OK),
         ("tracking", [_, ..]) => tracking::tracking(context, arguments),
         ("caching", [answer]) => tracking::caching(context, answer),

@@ -22,6 +22,9 @@ use crate::{
 pub(crate) const CONFIG: Subcommands =
     Subcommands { command: "config", arities: &[("get", -3), ("set", -4)] };
 
+const EVICTION_HINT: &str = "; to evict keys, start the server with --cache-prefix, and \
+    optionally with --cache-max-mb";
+
 pub(crate) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
 
@@ -87,8 +90,11 @@ fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let unknown = pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events");
     if let Some([name, _]) = unknown {
         context.node.unsupported.log_option("CONFIG SET", name);
+        let is_about_eviction = name.to_ascii_lowercase().starts_with(b"maxmemory");
+        let hint = if is_about_eviction { EVICTION_HINT } else { "" };
         let name = display_bytes(name);
-        let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
+        let text =
+            format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'{hint}");
         return Err(text.into());
     }
 

@@ -15,7 +15,7 @@ use kvstore_storage::{StoreError, job_health};
 use kvstore_structures::{ServiceError, limits::RETAINED_READ_KEYS_MAX, part_keys::owner_keys};
 use kvstore_types::{Consistency, Entry, Key, RangeQuery};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::{
     dead_trees::OwnerRecord,
@@ -67,9 +67,17 @@ impl Service {
 
         let mut rounds = IdleRounds::default();
         loop {
-            sleep(self.scheduler.views.collections.collect_every).await;
+            self.wait_for_collector_round().await;
             let round = self.run_collector_round(COLLECTOR_REST_FACTOR);
             job_health::record(JOB, &rounds.run_if_needed(self, round).await);
+        }
+    }
+
+    async fn wait_for_collector_round(&self) {
+        let interval = self.scheduler.views.collections.collect_every;
+        match self.scheduler.state.cache() {
+            Some(cache) => drop(timeout(interval, cache.wake_collector.notified()).await),
+            None => sleep(interval).await,
         }
     }
 

@@ -2,14 +2,15 @@
 //! all writes, so a transaction on a frequently written key conflicts less often if it runs there.
 //! The store treats the requests as opaque bytes.
 
-use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvstore_types::{FailedPatch, ForwardId, Outcome, WriteBatch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::SpaceClass;
+use crate::{SpaceClass, StoreError};
 
 /// The kind of a forwarded request, which selects its handler on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -66,9 +67,15 @@ pub struct ForwardedMerge {
     pub response: oneshot::Sender<Option<Outcome>>,
 }
 
-/// Delays a batch while transactions on this node use its keys. A steady stream of batches would
-/// otherwise make every attempt of those transactions conflict.
+/// Applies the rules of the leader's service tier to a follower's batch. The batch waits while
+/// transactions use its keys, because a steady stream of batches would otherwise make every attempt of
+/// those transactions conflict. It also waits while the cache must make room.
 pub trait WriteGate: Send + Sync {
-    /// Returns the bounded wait that must precede the write, if there is one.
-    fn wait_for(&self, batch: &WriteBatch) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>>;
+    /// Returns the bounded wait that must precede the write, if there is one. If the wait fails, the
+    /// batch must not be written.
+    fn wait_for(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Option<BoxFuture<'_, Result<(), StoreError>>>;
 }

@@ -127,6 +127,8 @@ pub struct MemberStatus {
     pub problem: Option<String>,
     /// Whether the node responds but is excluded from elections and writes.
     pub is_excluded: bool,
+    /// The node's [cache settings](crate::CacheSettings) as text, if it responds and has a cache.
+    pub cache_settings: Option<String>,
 }
 
 impl MemberStatus {
@@ -142,6 +144,7 @@ impl MemberStatus {
             state: None,
             problem: None,
             is_excluded: false,
+            cache_settings: None,
         }
     }
 

@@ -27,7 +27,7 @@ use crate::{
         format::DirectoryOwner,
         open_errors::{startup_error, unusable},
     },
-    disk::{free_space::FreeSpaceMonitor, reserve, usage::used_bytes_at},
+    disk::{cache_plan::CachePlan, free_space::FreeSpaceMonitor, reserve, usage::used_bytes_at},
     log::{
         CommitLog,
         archive_retention::{self, ArchiveRetention},
@@ -85,7 +85,10 @@ impl<T: StorageEngine> DurableEngine<T> {
             archive_retention::remove_progress_file(data_dir);
         }
         reserve::ensure(data_dir, reserve::STARTUP_BYTES);
-        let used_bytes = used_bytes_at(data_dir).into();
+        let used_bytes = used_bytes_at(data_dir);
+        let capacity_bytes = used_bytes.saturating_add(context.space.measure());
+        let is_replica = owner == DirectoryOwner::Cluster;
+        let cache_plan = CachePlan::new(config, context.space.floor_bytes(), is_replica);
 
         let database = Arc::new(ArcSwap::from_pointee(database));
         let write_back = WriteBackThread::start(&database, &context.signal)
@@ -99,7 +102,9 @@ impl<T: StorageEngine> DurableEngine<T> {
             database,
             write_lock: Mutex::new(()),
             context,
-            used_bytes,
+            used_bytes: used_bytes.into(),
+            capacity_bytes: capacity_bytes.into(),
+            cache_plan,
         })
     }
 }

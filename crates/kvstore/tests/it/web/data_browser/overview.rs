@@ -242,3 +242,19 @@ fn console_keeps_its_database_history_and_line_during_a_visit_to_the_keys() {
     browser.click("#run");
     eventually("the command runs in database 2", || keys(&server) == "db2:a\n");
 }
+
+#[test]
+fn page_shows_the_size_of_the_evictable_keys() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = ["--redis-listen", "127.0.0.1:0", "--cache-prefix", "a:", "--cache-max-mb", "1"];
+    let server = ServerProcess::start(dir.path(), &flags);
+    RespClient::connect(&server).call(&[b"SET", b"a:large", &vec![1; 2 << 20]]);
+
+    let browser = open_overview(&server);
+    browser.wait(
+        "the page shows the eviction",
+        r"/Evictable keys\s+0 \w+\s+Limit 1(\.0)? Mi?B, 1 key evicted/u
+            .test(document.querySelector('.summary').innerText)",
+    );
+    assert_no_errors_or_external_requests(&browser, &server, "");
+}

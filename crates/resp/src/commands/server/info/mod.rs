@@ -128,7 +128,7 @@ fn stats_section(node: &RespNode) -> String {
 
     format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\n\
-         evicted_keys:0\nkeyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
+         evicted_keys:{}\nkeyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n\
          expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n\
          expired_subkeys:{}\nevicted_scripts:{}\nclient_query_buffer_limit_disconnections:{}\n\
@@ -137,6 +137,7 @@ fn stats_section(node: &RespNode) -> String {
         node.stats.connections.load(Ordering::Relaxed),
         node.metrics.total(),
         node.stats.rejected_connections.load(Ordering::Relaxed),
+        node.service.evicted_keys(),
         node.stats.hits.load(Ordering::Relaxed),
         node.stats.misses.load(Ordering::Relaxed),
         node.channels.name_count(SubscriptionKind::Channel),
