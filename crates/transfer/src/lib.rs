@@ -6,6 +6,7 @@
 
 mod amount;
 mod append_line;
+mod cache_prefixes;
 mod compression;
 mod export;
 mod files;

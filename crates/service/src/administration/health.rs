@@ -7,7 +7,7 @@ use kvstore_storage::{
     limits::CLOCK_TOLERANCE_MICROS,
 };
 
-use crate::{BackupHealth, OtherNodes, Service};
+use crate::{BackupHealth, OtherNodes, Service, admission::cache::CacheGate};
 
 /// The node counts as unhealthy if the test read takes longer than this.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,6 +88,7 @@ impl Service {
             damage,
             clock_ahead_seconds.map(describe_clock_difference),
             job_health::problem(),
+            self.scheduler.state.cache().and_then(CacheGate::problem),
             status.cluster.as_mut().and_then(report_other_cache_settings),
         ];
         let has_warning = warnings.iter().any(Option::is_some);

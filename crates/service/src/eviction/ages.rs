@@ -1,5 +1,8 @@
 //! Finds the oldest entries of the cache without remembering them. One pass counts the bytes of each
 //! age, and the next pass evicts everything above a cutoff.
+//!
+//! An entry that is larger than everything the cache keeps counts as the oldest. It would otherwise push out
+//! all other entries, and then be evicted as well.
 
 use std::cmp::Ordering;
 
@@ -11,20 +14,20 @@ const BUCKETS: usize = (u64::BITS as usize) << PRECISION_BITS;
 
 /// The bytes of the cache by the time since their last write.
 pub(super) struct AgeHistogram {
-    now: Timestamp,
+    scale: AgeScale,
     /// The youngest bucket comes first.
     buckets: Vec<u64>,
     total_bytes: u64,
 }
 
 impl AgeHistogram {
-    pub(super) fn new(now: Timestamp) -> Self {
-        Self { now, buckets: vec![0; BUCKETS], total_bytes: 0 }
+    pub(super) fn new(now: Timestamp, entry_bytes_max: u64) -> Self {
+        Self { scale: AgeScale { now, entry_bytes_max }, buckets: vec![0; BUCKETS], total_bytes: 0 }
     }
 
     pub(super) fn add(&mut self, written_at: Timestamp, bytes: u64) {
         self.total_bytes += bytes;
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(written_at, self.now)) {
+        if let Some(bucket) = self.buckets.get_mut(self.scale.bucket_of(written_at, bytes)) {
             *bucket += bytes;
         }
     }
@@ -38,16 +41,16 @@ impl AgeHistogram {
         let mut excess_bytes = self.total_bytes.saturating_sub(kept_bytes);
         for (bucket, bytes) in self.buckets.iter().enumerate().rev() {
             if *bytes >= excess_bytes {
-                return AgeCutoff { now: self.now, bucket, bucket_bytes: excess_bytes };
+                return AgeCutoff { scale: self.scale, bucket, bucket_bytes: excess_bytes };
             }
             excess_bytes -= bytes;
         }
-        AgeCutoff { now: self.now, bucket: 0, bucket_bytes: 0 }
+        AgeCutoff { scale: self.scale, bucket: 0, bucket_bytes: 0 }
     }
 }
 
 pub(super) struct AgeCutoff {
-    now: Timestamp,
+    scale: AgeScale,
     /// The youngest bucket that loses entries, and how many bytes it has yet to lose.
     bucket: usize,
     bucket_bytes: u64,
@@ -56,7 +59,7 @@ pub(super) struct AgeCutoff {
 impl AgeCutoff {
     /// Returns whether to evict an entry.
     pub(super) fn selects(&mut self, written_at: Timestamp, bytes: u64) -> bool {
-        match bucket_of(written_at, self.now).cmp(&self.bucket) {
+        match self.scale.bucket_of(written_at, bytes).cmp(&self.bucket) {
             Ordering::Greater => true,
             Ordering::Equal if self.bucket_bytes > 0 => {
                 self.bucket_bytes = self.bucket_bytes.saturating_sub(bytes);
@@ -67,11 +70,24 @@ impl AgeCutoff {
     }
 }
 
-/// A write after `now` has the age zero.
-fn bucket_of(written_at: Timestamp, now: Timestamp) -> usize {
-    let age = now.as_micros().saturating_sub(written_at.as_micros()).max(0).cast_unsigned();
-    let dropped_bits = age.bit_width().saturating_sub(PRECISION_BITS + 1);
-    ((dropped_bits as usize) << PRECISION_BITS) + (age >> dropped_bits) as usize
+#[derive(Clone, Copy)]
+struct AgeScale {
+    now: Timestamp,
+    entry_bytes_max: u64,
+}
+
+impl AgeScale {
+    /// A write after `now` has the age zero.
+    fn bucket_of(self, written_at: Timestamp, bytes: u64) -> usize {
+        if bytes > self.entry_bytes_max {
+            return BUCKETS - 1;
+        }
+
+        let age =
+            self.now.as_micros().saturating_sub(written_at.as_micros()).max(0).cast_unsigned();
+        let dropped_bits = age.bit_width().saturating_sub(PRECISION_BITS + 1);
+        ((dropped_bits as usize) << PRECISION_BITS) + (age >> dropped_bits) as usize
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +107,7 @@ mod tests {
                 entries.iter().map(|(scale, age, bytes)| ((age - 5) << scale, *bytes)).collect();
             let written_at = |age| Timestamp::from_micros(now.as_micros() - age);
 
-            let mut histogram = AgeHistogram::new(now);
+            let mut histogram = AgeHistogram::new(now, u64::MAX);
             for (age, bytes) in &entries {
                 histogram.add(written_at(*age), *bytes);
             }

@@ -47,10 +47,10 @@ const LIMIT: &str = "kvstore_evictable_limit_bytes";
 const READ_BYTES_PER_WRITTEN: u64 = 16;
 
 impl Service {
-    /// Returns whether this node has a cache.
+    /// Returns the prefixes of the keys that may be evicted.
     #[must_use]
-    pub fn has_cache(&self) -> bool {
-        self.scheduler.state.cache().is_some()
+    pub fn cache_prefixes(&self) -> &[String] {
+        self.scheduler.state.cache().map_or(&[], |gate| gate.settings.prefixes())
     }
 
     /// Returns the number of keys that this node has evicted since it started.
@@ -265,10 +265,11 @@ impl<'a> Eviction<'a> {
     }
 
     async fn scan(&mut self) -> Result<Measurement, ServiceError> {
+        let kept_bytes = self.limit_bytes / 5 * 4;
         let excessive =
             self.last.as_ref().filter(|last| last.ages.total_bytes() > self.limit_bytes);
-        let mut cutoff = excessive.map(|last| last.ages.cutoff(self.limit_bytes / 5 * 4));
-        let ages = AgeHistogram::new(self.service.store_clock());
+        let mut cutoff = excessive.map(|last| last.ages.cutoff(kept_bytes));
+        let ages = AgeHistogram::new(self.service.store_clock(), kept_bytes);
         let mut measurement = Measurement { ages, first_expiry: None, has_trees: false };
 
         for prefix in self.gate.settings.prefixes() {

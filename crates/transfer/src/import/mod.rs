@@ -94,7 +94,7 @@ impl ImportOptions {
         let (sender, receiver) = ReaderQueue::new();
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
         let batcher = self.batcher(sender, on_invalid, &source);
-        source.start(self.with_metadata, self.rows.clone(), LargeLineLimit::default(), batcher)?;
+        source.start(self.with_metadata, self.rows.clone(), None, batcher)?;
 
         dry_run::run(receiver, frontend, total).await
     }
@@ -137,7 +137,7 @@ impl ImportOptions {
         if let Some(earlier_part) = earlier_part {
             batcher.remember_keys_of(earlier_part);
         }
-        let large_lines = LargeLineLimit::of_server(client.clone());
+        let target = client.clone();
 
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
@@ -147,7 +147,7 @@ impl ImportOptions {
             server.filter(|server| server.is_followed()).map(|server| server.finish.clone());
         let missed_change = server.map(|server| Arc::clone(&server.missed_change));
 
-        source.start(self.with_metadata, self.rows.clone(), large_lines, batcher)?;
+        source.start(self.with_metadata, self.rows.clone(), Some(target), batcher)?;
         let outcome = batch_sender.run(receiver, finish, frontend).await;
         let missed_change = missed_change.and_then(|change| change.get().cloned());
 

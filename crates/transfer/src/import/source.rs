@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use anyhow::{Context, ensure};
-use kvstore_client::Lines;
+use kvstore_client::{Client, Lines};
 use kvstore_storage::{Clock, SystemClock};
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     lines::{self, large_line_limit::LargeLineLimit},
     objects,
     other_stores::etcd_and_consul,
-    redis::{self, KeySelection, RedisDumpFormat, RedisSource},
+    redis::{self, KeySelection, RedisDumpFormat, RedisSource, TargetServer},
     rows::options::RowOptions,
     state::ImportTotals,
     table,
@@ -60,12 +60,12 @@ impl ImportSource {
     }
 
     /// Starts reading on a dedicated thread. The thread is never joined, because it may block
-    /// indefinitely on a pipe.
+    /// indefinitely on a pipe. A dry run has no `target`.
     pub(super) fn start(
         mut self,
         with_metadata: bool,
         rows: RowOptions,
-        large_lines: LargeLineLimit,
+        target: Option<Client>,
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
         // Messages cite line numbers only for `DetectedFormat::Lines`, the one resumable format.
@@ -79,10 +79,14 @@ impl ImportSource {
         let parse_mode =
             move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
 
+        let large_lines = target.clone().map(LargeLineLimit::of_server).unwrap_or_default();
+        let target = target.map(TargetServer::new);
+
         std::thread::Builder::new()
             .name("reader".into())
             .spawn(move || {
-                let result = self.read(&rows, &parse_mode, &large_lines, &mut batcher);
+                let result =
+                    self.read(&rows, &parse_mode, &large_lines, target.as_ref(), &mut batcher);
                 batcher.end(result);
             })
             .context("failed to start the reader thread")?;
@@ -95,6 +99,7 @@ impl ImportSource {
         rows: &RowOptions,
         parse_mode: &impl Fn() -> Lines,
         large_lines: &LargeLineLimit,
+        target: Option<&TargetServer>,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
         match self {
@@ -104,7 +109,7 @@ impl ImportSource {
             Self::RedisDump(input, format, selection) => {
                 redis::read_dump(input.reader(), format, selection, batcher)?;
             }
-            Self::Redis(redis, selection) => redis::read_server(redis, selection, batcher)?,
+            Self::Redis(redis, selection) => redis::read_server(redis, target, selection, batcher)?,
         }
 
         if matches!(batcher.totals, ImportTotals { entries: 0, skipped: 0, expired: 0, .. }) {

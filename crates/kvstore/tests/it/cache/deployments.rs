@@ -1,7 +1,7 @@
 //! Tests a cache of 2 MiB in each deployment. A test writes through the first server, which is a follower in
 //! a cluster, and the second server is the leader.
 
-use std::time::Duration;
+use std::{io::Write as _, time::Duration};
 
 use super::{KIB, MIB, count, key, metric, set, write};
 use crate::support::{
@@ -10,8 +10,9 @@ use crate::support::{
     collections::{DELETED_PARTS, add, succeed},
     noise::noise,
     resp_client::{self, LISTEN, RespClient},
-    running::{ServerProcess, eventually, expect_exit, put},
+    running::{ServerProcess, eventually, expect_exit, put, text},
 };
+use crate::transfer::interrupted::start_import;
 
 const LIMIT: usize = 2 * MIB;
 const CACHE: [&str; 6] =
@@ -203,4 +204,52 @@ fn import_with_metadata_is_not_ended_by_an_eviction() {
     let mut wire = RespClient::connect(&server);
     succeed(&mut wire, "SET order 1");
     eventually("the cache fits", || count(&mut wire, "cache:", 0..96) * 64 * KIB <= LIMIT);
+}
+
+#[test]
+fn info_lists_the_prefixes_without_changing_its_structure() {
+    let (server, _dir) =
+        resp_client::start(&["--cache-prefix", "db1:", "--cache-prefix", "é a=1%"]);
+    let info = RespClient::connect(&server).query("INFO memory");
+    assert!(info.contains("\r\ncache_prefixes:db1:,%C3%A9%20a%3D1%25\r\n"), "{info}");
+}
+
+#[test]
+fn entry_that_cannot_stay_does_not_take_the_others_along() {
+    let (server, _dir) = resp_client::start(&CACHE);
+    let mut wire = RespClient::connect(&server);
+    write(&mut wire, "cache:", 0..20, 64 * KIB);
+
+    for bytes in [LIMIT * 9 / 10, 2 * LIMIT] {
+        wire.call(&[b"SET", b"cache:large", &noise(1, bytes)]);
+        eventually("it is evicted", || wire.query("EXISTS cache:large") == ":0");
+        assert_eq!(count(&mut wire, "cache:", 0..20), 20);
+    }
+}
+
+#[test]
+fn collection_that_is_evicted_during_its_import_leaves_no_part() {
+    let (server, _dir) = resp_client::start(&CACHE);
+    let mut wire = RespClient::connect(&server);
+
+    for kind in ["list", "set"] {
+        let line = |number: usize, bytes: usize| {
+            let elements = [format!("{number}{}", "x".repeat(bytes))];
+            let append =
+                serde_json::json!({"type": kind, "replace": number == 0, "elements": elements});
+            format!("{}\n", serde_json::json!({"key": "cache:large", "append": append}))
+        };
+        let evicted = metric(&server, "evicted_keys_total");
+
+        let (import, mut pipe) = start_import(&server, &[]);
+        pipe.write_all((line(0, MIB) + &line(1, 2 * MIB)).as_bytes()).unwrap();
+        eventually("the beginning is evicted", || metric(&server, "evicted_keys_total") > evicted);
+        pipe.write_all((line(2, 1) + &line(3, 1)).as_bytes()).unwrap();
+        drop(pipe);
+
+        let output = import.wait_with_output().unwrap();
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains("evicted it"), "{}", text(&output.stderr));
+        assert_eq!(wire.query("EXISTS cache:large"), ":0");
+    }
 }

@@ -80,6 +80,9 @@ fn cache_writes_fail_first_if_another_program_takes_the_space() {
     assert_eq!(count(&mut wire, "cache:", 0..20), 0);
     assert!(!put(server.address(), "cache:new", b"1", std::time::Duration::from_secs(90)));
 
+    assert_eq!(server.health("/status"), "degraded");
+    assert!(server.health("/storage/problem").to_string().contains("--cache-prefix"));
+
     // A pipeline and a shared commit must not let one kind of write decide for the other.
     for (cache, durable) in [("SET cache:a 1", "SET a 1"), ("HSET cache:h f v", "RPUSH jobs job")] {
         let replies = wire.query(&format!("{cache}; {durable}; {cache}; {durable}"));

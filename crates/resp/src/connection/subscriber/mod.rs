@@ -144,7 +144,7 @@ impl Subscriber {
         session.check(Permission::Read)?;
         for name in names {
             if kind != SubscriptionKind::ShardChannel {
-                check_topic(kind, name, session.has_cache())?;
+                check_topic(kind, name, !session.cache_prefixes().is_empty())?;
             }
             match kind {
                 // The permission for a notification or an invalidation depends on its key.

@@ -30,9 +30,9 @@ use super::low_space::SpaceClaim;
 use crate::limits::CACHE_QUEUE_WAITS_MAX;
 
 pub(crate) const DELAYED_WRITES: &str = "kvstore_eviction_delayed_writes_total";
-pub(crate) const NO_ROOM: &str = "the cache has no room, and eviction frees none; free up disk \
-    space, enlarge the volume, or set --cache-max-mb to a size that fits. Keys outside \
-    --cache-prefix can still be written";
+pub(crate) const NO_ROOM: &str = "the keys under --cache-prefix cannot be written, because the cache \
+    must leave the remaining space to other data. Free up disk space or enlarge the volume. With \
+    --cache-max-mb, a cache leaves less";
 
 /// The state that the writes share with the eviction job.
 pub(crate) struct CacheGate {
@@ -63,6 +63,11 @@ impl CacheGate {
             wake_collector: Notify::new(),
             queue_wait,
         }
+    }
+
+    /// Describes why cache writes fail, if they do.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.is_exhausted.load(Ordering::Relaxed).then(|| NO_ROOM.to_owned())
     }
 
     /// Returns whether a batch writes to the cache and also has durable keys.

@@ -44,7 +44,9 @@ impl KeyState {
 pub(super) struct Fingerprint {
     /// `None` for a string.
     pub(super) kind: Option<CollectionKind>,
-    pub(super) element_count: u32,
+    element_count: u32,
+    /// The approximate size of the content.
+    pub(super) bytes: u32,
     deadline: i64,
     /// The sum for the elements that last as long as the key.
     lasting: u64,
@@ -62,7 +64,17 @@ struct Remainder {
 impl Fingerprint {
     pub(super) fn new(key: &RedisKey, kind: Option<CollectionKind>) -> Self {
         let deadline = key.expires_at_millis.unwrap_or(NEVER);
-        Self { kind, element_count: 0, deadline, lasting: 0, fields: Vec::new() }
+        Self { kind, element_count: 0, bytes: 0, deadline, lasting: 0, fields: Vec::new() }
+    }
+
+    pub(super) fn add_string(&mut self, value: &[u8]) {
+        self.count(value.len());
+        self.add(value);
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.element_count = self.element_count.saturating_add(1);
+        self.bytes = self.bytes.saturating_add(bytes.try_into().unwrap_or(u32::MAX));
     }
 
     pub(super) fn add(&mut self, content: impl Hash) {
@@ -70,7 +82,7 @@ impl Fingerprint {
     }
 
     pub(super) fn add_element(&mut self, element: &RedisElement) {
-        self.element_count = self.element_count.saturating_add(1);
+        self.count(element.bytes());
         match element {
             RedisElement::Member(member) if self.kind == Some(CollectionKind::List) => {
                 self.add((self.element_count, member));
@@ -88,6 +100,7 @@ impl Fingerprint {
     /// Forgets the elements, because the collection is read again.
     pub(super) fn restart(&mut self) {
         self.element_count = 0;
+        self.bytes = 0;
         self.lasting = 0;
         self.fields.clear();
     }
@@ -98,6 +111,11 @@ impl Fingerprint {
 
     pub(super) const fn has_expired(&self, now_millis: i64) -> bool {
         self.deadline <= now_millis
+    }
+
+    /// Returns whether a part of the key outlasts this time by more than the clocks may differ.
+    pub(super) fn outlasts(&self, now_millis: i64) -> bool {
+        self.remainder(now_millis.saturating_add_unsigned(REDIS_CLOCK_DIFFERENCE_MS_MAX)).is_some()
     }
 
     /// Returns whether two readings differ in anything but expiries. `None` stands for a missing key.
@@ -153,7 +171,7 @@ impl Fingerprint {
 
         let (deadline, lasting) = read_pair()?;
         let fields = (0..field_count).map(|_| read_pair()).collect::<io::Result<_>>()?;
-        Ok(Self { kind: None, element_count: 0, deadline, lasting, fields })
+        Ok(Self { kind: None, element_count: 0, bytes: 0, deadline, lasting, fields })
     }
 }
 

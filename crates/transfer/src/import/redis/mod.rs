@@ -40,7 +40,9 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, bail};
 
 pub use self::server::SourceChanges;
-pub(super) use self::{connect::RedisLogin, selection::KeySelection, server::RedisSource};
+pub(super) use self::{
+    connect::RedisLogin, follow::target::TargetServer, selection::KeySelection, server::RedisSource,
+};
 use self::{json_dumps::JsonDumpLayout, member_expiries::MemberExpiries, writer::RedisWriter};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
@@ -89,9 +91,10 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     Ok(is_rdb.then(|| RedisDumpFormat::Rdb(MemberExpiries::default())))
 }
 
-/// Passes the selected keys of a running server to the batcher.
+/// Passes the selected keys of a running server to the batcher. A dry run has no `target`.
 pub(super) fn read_server(
     source: &mut RedisSource,
+    target: Option<&TargetServer>,
     selection: &KeySelection,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
@@ -99,13 +102,11 @@ pub(super) fn read_server(
     let moved_database = source.connection.database.unwrap_or(0);
     let selection = &KeySelection { moved_database, ..selection.clone() };
 
-    let change = match source.changes {
-        SourceChanges::Follow { retry_for } => {
-            follow::follow(source, selection, batcher, retry_for)?
+    let change = match (source.changes, target) {
+        (SourceChanges::Follow { retry_for }, Some(target)) => {
+            follow::follow(source, target, selection, batcher, retry_for)?
         }
-        SourceChanges::Ignore | SourceChanges::Detect => {
-            single_copy::copy_once(source, selection, batcher)?
-        }
+        _ => single_copy::copy_once(source, selection, batcher)?,
     };
     if let Some(change) = change {
         source.missed_change.get_or_init(|| change);

@@ -61,6 +61,8 @@ pub(super) struct RedisWriter<'a> {
     collection: Option<OpenCollection>,
     json: Vec<u8>,
     recording: Option<Recording>,
+    /// If this is set, a larger string is skipped instead of being rejected by the server.
+    pub(super) value_bytes_max: Option<u64>,
 }
 
 impl<'a> RedisWriter<'a> {
@@ -74,6 +76,7 @@ impl<'a> RedisWriter<'a> {
             collection: None,
             json: Vec::new(),
             recording: None,
+            value_bytes_max: None,
         }
     }
 
@@ -247,10 +250,16 @@ impl<'a> RedisWriter<'a> {
 
 impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
+        if let Some(limit) = self.value_bytes_max.filter(|limit| value.len() as u64 > *limit) {
+            let bytes = value.len();
+            let reason = format!("has {bytes} bytes, but kvstore's --max-value-bytes is {limit}");
+            return self.unsupported(key, &reason);
+        }
+
         let Some(target) = self.target(key)? else { return Ok(()) };
         self.record(key, || {
             let mut fingerprint = Fingerprint::new(key, None);
-            fingerprint.add(value);
+            fingerprint.add_string(value);
             KeyState::Stored(fingerprint)
         });
         self.push_item(target, ItemValue::String(value))

@@ -300,3 +300,39 @@ fn second_signal_aborts_the_last_pass() {
     import.0.wait_for_log("making the last pass").unwrap();
     assert!(import.finish(130).contains("interrupted"));
 }
+
+#[test]
+fn copies_that_kvstore_has_lost_are_made_again() {
+    let mut servers = Move::from_redis();
+    servers.source.fill((0..500).map(|number| format!("key:{number}")));
+    let import = servers.follow(&servers.redis.url(), &[]);
+
+    succeed(&mut servers.target, "FLUSHALL");
+    import.finish(0);
+    assert_eq!(servers.target.query("DBSIZE"), ":500");
+}
+
+#[test]
+fn evictions_of_copies_cause_no_scan() {
+    let mut servers =
+        Move::with_flags(RedisServer::start(&[]).unwrap(), &["--cache-prefix", "key:"]);
+    servers.source.fill((0..500).map(|number| format!("key:{number}")));
+    let import = servers.follow(&servers.redis.url(), &[]);
+
+    succeed(&mut servers.target, "FLUSHALL");
+    assert!(!import.finish(0).contains("copied again"));
+}
+
+#[test]
+fn string_that_becomes_too_large_leaves_no_outdated_copy() {
+    let limit = ["--max-value-bytes", "100"];
+    let mut servers = Move::with_flags(RedisServer::start(&[]).unwrap(), &limit);
+    succeed(&mut servers.source, "SET a 1; SET b 1");
+    let import = servers.follow(&servers.redis.url(), &[]);
+
+    succeed(&mut servers.source, "SETRANGE a 100 x; SETRANGE b 100 x");
+    servers.wait_for("MGET a b", "[nil nil]");
+    succeed(&mut servers.source, "SET b 2");
+    assert!(import.finish(2).contains("1 entry stored, 1 skipped"));
+    assert_eq!(servers.target.query("MGET a b"), "[nil 2]");
+}

@@ -27,7 +27,11 @@ impl Move {
     }
 
     fn from(redis: RedisServer) -> Self {
-        let (server, dir) = start(&[]);
+        Self::with_flags(redis, &[])
+    }
+
+    fn with_flags(redis: RedisServer, flags: &[&str]) -> Self {
+        let (server, dir) = start(flags);
         let source = RespClient::connect_to_port(redis.port());
         let target = RespClient::connect(&server);
         Self { redis, source, server, target, _dir: dir }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kvstore_types::Timestamp;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use self::{
     constants::constant_lines,
@@ -30,6 +31,8 @@ use crate::{
 };
 
 const SECONDS_PER_DAY: u64 = 86_400;
+/// The characters that parsers would take for the structure of a line.
+const SEPARATORS: &AsciiSet = &CONTROLS.add(b'%').add(b',').add(b'=').add(b' ');
 /// An empty Keyspace section would mean that there are no keys. Parsers skip this comment.
 const NOT_COUNTED_LINE: &str = "# The keys have not been counted yet\n";
 const STILL_COUNTING: CommandError =
@@ -73,7 +76,7 @@ pub(crate) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut sections = vec![
         ("Server", server_section(node, now)),
         ("Clients", clients_section(node)),
-        ("Memory", memory_section() + &scripts_lines(node)),
+        ("Memory", memory_section() + &scripts_lines(node) + &cache_line(node)),
         ("Persistence", persistence_section(node, now)),
         ("Stats", stats_section(node) + &rate_lines(node)),
         ("Replication", replication_section(node)),
@@ -121,6 +124,12 @@ fn server_section(node: &RespNode, now: Timestamp) -> String {
         node.address.ip(),
         node.address.port(),
     )
+}
+
+fn cache_line(node: &RespNode) -> String {
+    let encode = |prefix: &String| utf8_percent_encode(prefix, SEPARATORS).to_string();
+    let prefixes: Vec<String> = node.service.cache_prefixes().iter().map(encode).collect();
+    format!("cache_prefixes:{}\n", prefixes.join(","))
 }
 
 fn stats_section(node: &RespNode) -> String {

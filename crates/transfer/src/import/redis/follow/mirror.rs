@@ -4,21 +4,23 @@
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
+use kvstore_storage::{Clock as _, SystemClock};
 use kvstore_types::CollectionKind;
 
+use super::target::TargetServer;
 use crate::{
     import::{
         batcher::Batcher,
         redis::{
             expiry_mode::ExpiryMode,
             fingerprint::{Fingerprint, KeyReading, KeyState},
-            selection::KeySelection,
+            selection::{KeySelection, stored_key},
             server::RedisSource,
             visitor::RedisKey,
             writer::{RedisWriter, Skips},
         },
     },
-    limits::{REDIS_KEYS_PER_PAGE, REDIS_WITNESS_ELEMENTS_MAX, REDIS_WITNESSES_MAX},
+    limits::{REDIS_KEYS_PER_PAGE, REDIS_WITNESS_BYTES_MAX, REDIS_WITNESSES_MAX},
 };
 
 /// The last reading of a key that exists in the source.
@@ -34,6 +36,8 @@ pub(super) struct Mirror<'a> {
     pub(super) source: &'a mut RedisSource,
     pub(super) batcher: &'a mut Batcher,
     pub(super) selection: &'a KeySelection,
+    /// The limit of the kvstore server. If it rejected a value, the earlier copy would stay.
+    value_bytes_max: Option<u64>,
     databases: BTreeMap<u64, KnownKeys>,
     scan: u32,
     /// The first key that has differed from its last reading in `find_difference`.
@@ -45,8 +49,17 @@ impl<'a> Mirror<'a> {
         source: &'a mut RedisSource,
         batcher: &'a mut Batcher,
         selection: &'a KeySelection,
+        value_bytes_max: Option<u64>,
     ) -> Self {
-        Self { source, batcher, selection, databases: BTreeMap::new(), scan: 0, difference: None }
+        Self {
+            source,
+            batcher,
+            selection,
+            value_bytes_max,
+            databases: BTreeMap::new(),
+            scan: 0,
+            difference: None,
+        }
     }
 
     /// Runs `copy`, and returns the first of its keys that had changed since it was last read.
@@ -101,11 +114,23 @@ impl<'a> Mirror<'a> {
 
     /// Copies a few small keys of each database, which differ if databases were swapped.
     pub(super) fn copy_witnesses(&mut self) -> anyhow::Result<()> {
-        let is_small = |known: &KnownKey| {
-            let fingerprint = known.state.fingerprint();
-            fingerprint.is_some_and(|stored| stored.element_count <= REDIS_WITNESS_ELEMENTS_MAX)
-        };
-        self.copy_known(is_small, REDIS_WITNESSES_MAX)
+        self.copy_known(is_witness(), REDIS_WITNESSES_MAX)
+    }
+
+    /// Returns whether the copy of such a key is gone, as after a flush of kvstore or the loss of its data.
+    pub(super) fn has_lost_witness(&mut self, target: &TargetServer) -> anyhow::Result<bool> {
+        self.batcher.wait_until_stored()?;
+        for &database in self.databases.keys() {
+            let names = self.names(database, is_witness(), REDIS_WITNESSES_MAX);
+            let copies = names.into_iter().filter_map(|name| {
+                let source = RedisKey { database, name, expires_at_millis: None };
+                Some(stored_key(&source, self.selection).ok()?.key)
+            });
+            if target.has_lost_any(copies.collect())? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Lists the names of all keys, and copies the unknown ones. Returns whether those were only streams,
@@ -195,6 +220,7 @@ impl<'a> Mirror<'a> {
     /// Copies or deletes keys of the selected database.
     fn copy_page(&mut self, database: u64, names: &[Vec<u8>]) -> anyhow::Result<()> {
         let mut writer = RedisWriter::new(self.batcher, self.selection).recording(Skips::Deferred);
+        writer.value_bytes_max = self.value_bytes_max;
         let result = self.source.copy_keys(database, names.iter().cloned(), &mut writer);
 
         // The keys that were read before an error have been copied, so they must be remembered.
@@ -216,6 +242,16 @@ impl<'a> Mirror<'a> {
         }
         result?;
         missing.into_iter().try_for_each(|name| page.replace(name, None))
+    }
+}
+
+/// Returns a test for the keys that are cheap to read, and do not expire soon.
+fn is_witness() -> impl Fn(&KnownKey) -> bool {
+    let now_millis = SystemClock::default().now().as_micros() / 1_000;
+    move |known| {
+        let fingerprint = known.state.fingerprint();
+        fingerprint
+            .is_some_and(|copy| copy.bytes <= REDIS_WITNESS_BYTES_MAX && copy.outlasts(now_millis))
     }
 }
 

@@ -8,13 +8,14 @@
 //! The user asks for the last pass with a signal. It also covers the changes that tracking misses.
 
 mod mirror;
+pub(super) mod target;
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use redis::cmd;
 
-use self::mirror::Mirror;
+use self::{mirror::Mirror, target::TargetServer};
 use super::{
     fingerprint::KeyState,
     libraries::read_libraries,
@@ -40,13 +41,15 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// happened after that, if there is one. An unreachable source may take `retry_for` to return.
 pub(super) fn follow(
     source: &mut RedisSource,
+    target: &TargetServer,
     selection: &KeySelection,
     batcher: &mut Batcher,
     retry_for: Duration,
 ) -> anyhow::Result<Option<String>> {
     source.report_missing_keys(batcher)?;
     let mut follower = Follower {
-        mirror: Mirror::new(source, batcher, selection),
+        mirror: Mirror::new(source, batcher, selection, target.value_bytes_max()?),
+        target,
         needs_scan: true,
         swaps: None,
         shown_backlog: None,
@@ -59,6 +62,7 @@ pub(super) fn follow(
 
 struct Follower<'a> {
     mirror: Mirror<'a>,
+    target: &'a TargetServer,
     needs_scan: bool,
     /// The server's count of `SWAPDB` before the last scan, if it has run any and the user may read that.
     swaps: Option<String>,
@@ -128,6 +132,11 @@ impl Follower<'_> {
 
     /// Returns the description of a change that has happened since this pass began, if there is one.
     fn run_last_pass(&mut self) -> anyhow::Result<Option<String>> {
+        if !self.needs_scan && self.mirror.has_lost_witness(self.target)? {
+            self.note("kvstore has lost keys that were copied, so all keys are copied again")?;
+            self.needs_scan = true;
+        }
+
         let changes = self.mirror.source.take_changes()?;
         self.copy(changes)?;
         self.mirror.copy_untracked()?;
