@@ -66,7 +66,7 @@ from_conda_forge() {
 python_client() {
     from_pypi "$1"
     # The client's tests write no bytecode, so compile the modules that they import.
-    bin/python -c 'import aiohttp, fastapi, httpx, pandas, urllib3'
+    bin/python -c 'import aiohttp, fastapi, httptools, httpx, pandas'
 }
 
 generators() { PYTHON=$python "$root/examples/generated-clients/install.sh" .; }

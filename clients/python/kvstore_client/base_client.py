@@ -41,7 +41,7 @@ class BaseClient:
         self._combines_gets = self._is_async
         self._set_options(timeout, retries, as_bytes, combine_gets)
         self._connections = Connections(base, token, True if verify is None else verify)
-        # Import the HTTP library now, so that this does not use up the first call's timeout.
+        # Import httpx now if it is needed, so that this does not use up the first call's timeout.
         (async_transport_for if self._is_async else transport_for)(self._connections.route)
 
     @classmethod

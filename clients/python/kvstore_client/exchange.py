@@ -190,7 +190,7 @@ def base_of(url: str) -> str:
 
 
 def check_header(what: str, value: str) -> None:
-    """Refuses a header before an HTTP library does, whose message would reveal a token."""
+    """Refuses a value that could end its header. The message omits it, because it may be a token."""
     if re.search(r"[^\t -~]", value):
         raise KvError(f"the {what} contains a character that is not allowed in an HTTP header", code="unreachable", outcome="not_applied")
 

@@ -1,6 +1,6 @@
-"""Chooses the proxy, the CA certificates and the HTTP library for a server.
+"""Chooses the proxy, the CA certificates and the transport for a server.
 
-Each library is imported only if it is needed, because an import takes as long as hundreds of requests.
+httpx is imported only if it is needed, because that takes as long as hundreds of requests.
 """
 
 from __future__ import annotations
@@ -13,33 +13,27 @@ from urllib.request import getproxies
 
 from .no_proxy import bypasses_proxy
 from .transports import AsyncTransport, Route, Transport
+from .transports.async_direct import AsyncDirectTransport
+from .transports.direct import DirectTransport
 
 #: True for the usual authorities, a PEM file or a folder of others, a context, or False for no check.
 Verify = Union[bool, str, "os.PathLike[str]", ssl.SSLContext]
 
 
 def transport_for(route: Route) -> Callable[[Route], Transport]:
-    from .transports.on_urllib3 import Urllib3Transport, supports
-
-    if supports(route) and not _needs_httpx(route):
-        return Urllib3Transport
+    if route.proxy is None:
+        return DirectTransport
     from .transports.on_httpx import HttpxTransport
 
     return HttpxTransport
 
 
 def async_transport_for(route: Route) -> Callable[[Route], AsyncTransport]:
-    if _needs_httpx(route):
-        from .transports.on_httpx import AsyncHttpxTransport
+    if route.proxy is None:
+        return AsyncDirectTransport
+    from .transports.on_httpx import AsyncHttpxTransport
 
-        return AsyncHttpxTransport
-    from .transports.on_aiohttp import AiohttpTransport
-
-    return AiohttpTransport
-
-
-def _needs_httpx(route: Route) -> bool:
-    return route.proxy is not None and not route.proxy.startswith("http://")
+    return AsyncHttpxTransport
 
 
 def proxy_for(base: str) -> str | None:

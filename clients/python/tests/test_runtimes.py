@@ -22,7 +22,7 @@ from kvstore_client import AsyncKvStore, KvStore, lease_calls
 from kvstore_client.exchange import Options, Server
 from kvstore_client.routes import proxy_for
 from kvstore_client.transports import Attempt, Response
-from kvstore_client.transports.on_aiohttp import AiohttpTransport
+from kvstore_client.transports.async_direct import AsyncDirectTransport
 
 from .servers import DEADLINE, TOKEN, WithServer
 from .servers import Server as Process
@@ -52,7 +52,7 @@ class Resumed:
 
 
 def imitated_eager_task(loop, coroutine, **options):
-    """Python 3.11 has no eager tasks. This starts only the client's own tasks at once, because aiohttp's need the real thing."""
+    """Python 3.11 has no eager tasks. This starts only the client's own tasks at once, because those of libraries need the real thing."""
     if "kvstore_client" not in str(getattr(coroutine, "cr_code", "")):
         return asyncio.Task(coroutine, loop=loop, **options)
 
@@ -69,13 +69,13 @@ class OwnError(Exception):
 class Runtimes(WithServer):
     def spy(self, answer=lambda attempt: None):
         """Records each request of the asyncio client, with the context in which it is sent."""
-        sent, send = [], AiohttpTransport.send
+        sent, send = [], AsyncDirectTransport.send
 
         async def record(transport, attempt):
             sent.append((caller.get(), attempt.target + (attempt.body or b"").decode()))
             return answer(attempt) or await send(transport, attempt)
 
-        spying = patch.object(AiohttpTransport, "send", record)
+        spying = patch.object(AsyncDirectTransport, "send", record)
         spying.start()
         self.addCleanup(spying.stop)
         return sent

@@ -1,4 +1,4 @@
-"""What must hold whichever HTTP library carries a request."""
+"""What must hold whichever transport carries a request."""
 
 from __future__ import annotations
 
@@ -115,6 +115,49 @@ class Transports(WithServer):
                 self.assertEqual([await finished(kv.delete(key)) for key in "ab"], [True, True])
             self.assertEqual([request["Cookie"] for request in requests], [None, "node=a/b="])
 
+    async def test_every_framing_of_a_response_is_read_whole_or_fails(self):
+        body, ok = b'{"tokens": []}', b"HTTP/1.1 200 OK\r\n"
+        sized = ok + b"Content-Length: 14\r\n\r\n" + body
+        chunked = ok + b"Transfer-Encoding: chunked\r\n\r\n4\r\n" + body[:4] + b"\r\na\r\n" + body[4:] + b"\r\n0\r\n\r\n"
+        zipped = ok + b"CONTENT-ENCODING: gzip\r\n\r\n" + gzip.compress(body)
+        early_hints = b"HTTP/1.1 103 Early Hints\r\nContent-Encoding: gzip\r\n\r\n"
+        whole = sized, chunked, zipped, ok + b"\r\n" + body, sized.replace(b"1.1", b"1.0"), early_hints + sized
+        broken = b"", ok, sized[:-1], chunked[:-5], zipped[:-4], early_hints, b"-ERR unknown command\r\n", sized.replace(b"14", b"x")
+
+        for client, response, step in product(CLIENTS, whole + broken, (1, 1000)):
+
+            def handle(request, response=response, step=step):
+                request.close_connection = True
+                request.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                with suppress(ConnectionError):
+                    for start in range(0, len(response), step):
+                        request.wfile.write(response[start : start + step])
+
+            with self.subTest(client=client, response=response, step=step), Mock(handle) as mock:
+                kv = client(mock.url, retries=0)
+                if response in whole:
+                    self.assertEqual(await finished(kv.tokens()), [])
+                else:
+                    self.assertEqual((await self.failure(kv.tokens)).code, "unreachable")
+                await finished(kv.close())
+
+    async def test_an_idle_connection_that_the_server_has_closed_is_not_used(self):
+        for client, farewell in product(CLIENTS, (b"", b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n")):
+            connections = []
+
+            def handle(request, connections=connections):
+                connections.append(request.connection)
+                request.wfile.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+            with self.subTest(client=client, farewell=farewell), Mock(handle) as mock:
+                kv = client(mock.url, retries=0)
+                self.assertTrue(await finished(kv.delete("a")))
+                connections[0].sendall(farewell)
+                connections[0].shutdown(socket.SHUT_WR)
+                await asyncio.sleep(0.01)
+                self.assertTrue(await finished(kv.delete("b")))
+                await finished(kv.close())
+
     async def test_a_client_works_after_it_was_closed(self):
         for kv in [self.kv, self.async_kv] * 2:
             self.assertIsNone(await finished(kv.get("none")))
@@ -138,7 +181,7 @@ class Transports(WithServer):
 
         with Mock(handle) as mock, KvStore(mock.url) as kv:
             for now in 0, 4, 10:
-                with patch("kvstore_client.transports.on_urllib3.time", monotonic=lambda now=now: now):
+                with patch("kvstore_client.transports.sockets.time", monotonic=lambda now=now: now):
                     self.assertEqual(kv.tokens(), [])
         self.assertTrue(ports[0] == ports[1] != ports[2], ports)
 

@@ -1,5 +1,6 @@
-"""Adapters for the HTTP libraries. Each sends a request exactly once, follows no redirect, and leaves the URL's encoding alone.
+"""The transports, each of which sends a request exactly once, follows no redirect, and leaves the URL's encoding alone.
 
+A direct connection uses a socket and the parser httptools, because an HTTP library would take most of a call's time. Proxies use httpx.
 A transport opens as many connections as it has concurrent requests, because `connections.py` limits those.
 """
 
@@ -44,6 +45,7 @@ class Attempt(NamedTuple):
 
 class Response(NamedTuple):
     status: int
+    #: The names are found in lower case.
     headers: Mapping[str, str]
     body: bytes
     #: The body, if it was parsed as a part of a shared response.

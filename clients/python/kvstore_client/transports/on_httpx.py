@@ -1,17 +1,17 @@
-"""The slower transports for the routes that the other libraries lack, such as a SOCKS proxy."""
+"""The slower transports, for HTTP, HTTPS and SOCKS proxies."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from typing import Any
 
 import httpx
 
-from . import IDLE_SECONDS_MAX, Attempt, NoResponse, Response, Route
+from . import IDLE_SECONDS_MAX, PIECE_BYTES, Attempt, NoResponse, Response, Route, pieces_of
 
 UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.ProxyError, ssl.SSLCertVerificationError)
 #: The cost of each request grows with the number of idle connections.
@@ -50,8 +50,11 @@ class AsyncHttpxTransport:
         if attempt.is_urgent:
             return await self._send_on_own_thread(attempt)
 
+        arguments = _arguments(self._url, attempt)
+        if attempt.body and len(attempt.body) > PIECE_BYTES:
+            arguments.update(content=_stream_of(attempt.body), headers={**attempt.headers, "Content-Length": str(len(attempt.body))})
         with _failures():
-            response = await self._client.request(**_arguments(self._url, attempt))
+            response = await self._client.request(**arguments)
         return Response(response.status_code, response.headers, response.content)
 
     async def close(self) -> None:
@@ -64,6 +67,11 @@ class AsyncHttpxTransport:
             return await asyncio.get_running_loop().run_in_executor(thread, _send_once, self._route, attempt)
         finally:
             thread.shutdown(wait=False)
+
+
+async def _stream_of(body: bytes) -> AsyncIterator[bytes]:
+    for piece in pieces_of(body):
+        yield piece
 
 
 def _send_once(route: Route, attempt: Attempt) -> Response:
