@@ -75,7 +75,7 @@ class ResponseReader:
     """Reads the responses of one connection. The parser calls the methods that start with `on_`."""
 
     def __init__(self) -> None:
-        self._parser = HttpResponseParser(self)  # type: ignore[arg-type]
+        self._parser = HttpResponseParser(self)
         self.cookies: list[str] = []
         #: Whether the connection may carry another request.
         self.is_reusable = False

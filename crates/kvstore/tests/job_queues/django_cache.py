@@ -24,7 +24,7 @@ def main():
     backend = "django.core.cache.backends.redis.RedisCache"
     default = {"BACKEND": backend, "LOCATION": f"{URL}/1", "TIMEOUT": None, "OPTIONS": TIMEOUTS}
     settings.configure(CACHES={"default": default})
-    from django.core.cache import cache  # noqa: PLC0415
+    from django.core.cache import cache
 
     orders = {}
     with worker("celery --app django_cache worker --pool solo --loglevel warning"):

@@ -90,6 +90,7 @@ impl Follower<'_> {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "changes collect between two passes")]
     fn run_pass(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         let changes = self.mirror.source.take_changes()?;
@@ -241,6 +242,7 @@ impl Follower<'_> {
         )
     }
 
+    #[expect(clippy::disallowed_methods, reason = "nothing announces that Redis has returned")]
     fn reconnect(&mut self, cause: &anyhow::Error, retry_for: Duration) -> anyhow::Result<()> {
         self.note(&format!("{cause:#}; connecting again, and then copying all keys"))?;
         self.needs_scan = true;
