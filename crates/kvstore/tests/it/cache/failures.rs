@@ -24,7 +24,7 @@ fn write_both(port: u16, first: usize, stop: &AtomicBool) -> Vec<usize> {
         let entry = set(&key("cache:", number), noise(number as u64, 64 * KIB));
         let order = set(&key("order:", number), number.to_string().into());
         let Ok(replies) = wire.pipeline(&[entry, order]) else { break };
-        if replies[1].to_string() == "+OK" {
+        if replies.get(1).is_some_and(|reply| reply.to_string() == "+OK") {
             acknowledged.push(number);
         }
     }
@@ -53,7 +53,7 @@ fn loses_no_order(nodes: usize) {
             cluster.kill(leader);
             stop.store(true, Ordering::Relaxed);
             cluster.start_with(leader, &flags);
-            orders.extend(writing.join().unwrap());
+            orders.extend(writing.join().expect("the writer does not panic"));
         });
         cluster.put(leader, "ready");
     }

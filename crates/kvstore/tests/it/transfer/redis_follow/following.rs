@@ -6,7 +6,7 @@ use std::{
 };
 
 use kvstore_testkit::{Proxy, RedisServer, Signal};
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
     Move, kill_tracker,
@@ -61,7 +61,7 @@ fn write_randomly(port: u16, count: usize, stop: &AtomicBool) {
             return;
         }
         let [first, second] = [(); 2].map(|()| random.random_range(0..60).to_string());
-        let template = WRITES[random.random_range(0..WRITES.len())];
+        let template = WRITES.choose(&mut random).expect("there are writes");
         wire.query(&template.replace('#', &first).replace('@', &second));
     }
 }

@@ -23,7 +23,7 @@ struct Move {
 
 impl Move {
     fn from_redis() -> Self {
-        Self::from(RedisServer::start(&[]).unwrap())
+        Self::from(RedisServer::start(&[]).expect("Redis starts"))
     }
 
     fn from(redis: RedisServer) -> Self {
@@ -40,13 +40,13 @@ impl Move {
     fn spawn(&self, url: &str, arguments: &[&str]) -> Import {
         let mut command = kvstore(&[&["import", "--from-redis", url], arguments].concat());
         command.env("KVSTORE_URL", &self.server.url);
-        Import(ChildProcess::start("the import", command, None).unwrap())
+        Import(ChildProcess::start("the import", command, None).expect("the import starts"))
     }
 
     /// Starts to follow the source, and waits for the end of the scan.
     fn follow(&self, url: &str, arguments: &[&str]) -> Import {
         let import = self.spawn(url, &[&["--follow"], arguments].concat());
-        import.0.wait_for_log("backlog: ").unwrap();
+        import.0.wait_for_log("backlog: ").expect("the scan ends");
         import
     }
 
@@ -64,14 +64,14 @@ impl Import {
     /// Presses Ctrl-C, and returns the output.
     #[track_caller]
     fn finish(self, code: i32) -> String {
-        self.0.signal(Signal::INT).unwrap();
+        self.0.signal(Signal::INT).expect("the import runs");
         self.expect_exit(code)
     }
 
     #[track_caller]
     fn expect_exit(mut self, code: i32) -> String {
-        let status = self.0.blocking_wait().unwrap();
-        let output = self.0.log().unwrap();
+        let status = self.0.blocking_wait().expect("the import ends");
+        let output = self.0.log().expect("the output is readable");
         assert_eq!(status.code(), Some(code), "{output}");
         output
     }
@@ -87,7 +87,7 @@ fn restricted_url(redis: &RedisServer) -> String {
 /// Closes the import's tracking connection, which is the only one with RESP3.
 fn kill_tracker(wire: &mut RespClient) {
     let clients = wire.query("CLIENT LIST");
-    let tracker = clients.lines().find(|line| line.contains("resp=3")).unwrap();
-    let id = tracker.split(' ').next().unwrap().trim_start_matches("id=");
+    let tracker = clients.lines().find(|line| line.contains("resp=3")).expect("a client tracks");
+    let id = tracker.split(' ').next().expect("the line has an ID").trim_start_matches("id=");
     assert_eq!(wire.query(&format!("CLIENT KILL ID {id}")), ":1");
 }

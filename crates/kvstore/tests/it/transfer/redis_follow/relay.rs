@@ -22,14 +22,18 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn start(redis_port: u16) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let relay = Self { port: listener.local_addr().unwrap().port(), trap: Arc::default() };
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let relay = Self {
+            port: listener.local_addr().expect("the port is bound").port(),
+            trap: Arc::default(),
+        };
         let trap = Arc::clone(&relay.trap);
 
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let redis = TcpStream::connect(("127.0.0.1", redis_port)).unwrap();
-                let (mut from, mut to) = (redis.try_clone().unwrap(), client.try_clone().unwrap());
+                let redis = TcpStream::connect(("127.0.0.1", redis_port)).expect("Redis runs");
+                let [mut from, mut to] =
+                    [&redis, &client].map(|end| end.try_clone().expect("the socket is open"));
                 thread::spawn(move || {
                     let _ = io::copy(&mut from, &mut to);
                     to.shutdown(Shutdown::Both)
@@ -47,7 +51,7 @@ impl Relay {
         command: &'static str,
         action: impl FnOnce(&mut RespClient) + Send + 'static,
     ) {
-        *self.trap.lock().unwrap() = Some((command, Box::new(action)));
+        *self.trap.lock().expect("no action has failed") = Some((command, Box::new(action)));
     }
 
     pub(super) fn has_acted(&self) -> bool {
@@ -68,13 +72,14 @@ fn forward_commands(
             return redis.shutdown(Shutdown::Both);
         }
 
-        let text = String::from_utf8_lossy(&buffer[..length]);
+        let (received, _) = buffer.split_at(length);
+        let text = String::from_utf8_lossy(received);
         // The lock is held during the action, so that a failed action poisons it.
-        let mut trap = trap.lock().unwrap();
+        let mut trap = trap.lock().expect("no action has failed");
         if let Some((_, action)) = trap.take_if(|(command, _)| text.contains(*command)) {
             action(&mut RespClient::connect_to_port(redis_port));
         }
         drop(trap);
-        redis.write_all(&buffer[..length])?;
+        redis.write_all(received)?;
     }
 }
