@@ -187,9 +187,9 @@ pub(crate) const WATCH_FEED_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of changes in one such read.
 pub(crate) const WATCH_FEED_EVENTS: usize = 1_000;
 
-/// A cache write waits for room at most this many times as long as a write may stay in the commit queue.
+/// A cache write waits for space at most this many times as long as a write may stay in the commit queue.
 pub(crate) const CACHE_QUEUE_WAITS_MAX: u32 = 6;
-/// The cache may keep this much even if other data has taken its share, as long as the disk has room.
+/// The cache may keep this much even if other data has taken its share, as long as the disk has space.
 pub(crate) const CACHE_BYTES_MIN: u64 = 16 << 20;
 /// Writes may exceed the cache's limit by at least this much before they wait.
 pub(crate) const CACHE_SLACK_BYTES_MIN: u64 = 1 << 20;
@@ -198,7 +198,7 @@ pub(crate) const CACHE_GARBAGE_BYTES_MIN: u64 = 8 << 20;
 /// The garbage of a change is gone after this many clean rounds of the store. The first two rounds may
 /// precede the change's write-back.
 pub(crate) const CACHE_CLEAN_ROUNDS_MIN: u64 = 3;
-/// How long the room on the disk must stay lower before the cache shrinks.
+/// How long the available disk space must stay lower before the cache shrinks.
 pub(crate) const CACHE_ROOM_SMOOTHING: Duration = Duration::from_secs(2);
 /// The time that an admitted write usually needs to show in the store's measurements.
 pub(crate) const CACHE_WRITE_VISIBLE_AFTER: Duration = Duration::from_millis(200);

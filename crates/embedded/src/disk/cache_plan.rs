@@ -1,10 +1,10 @@
 //! Decides how much of the disk a [cache](kvstore_storage::CacheSettings) may fill.
 //!
-//! The *room* is the part of the volume that is left for the storage engine's files. The live data may
-//! take two thirds of it, and the rest is for garbage and compactions. Cache writes wait while the room
-//! is full, so they stop well before other writes.
+//! A part of the volume is available for the storage engine's files. The live data may take two thirds
+//! of that space, and the rest is for garbage and compactions. Cache writes wait while it is full, so
+//! they stop well before other writes.
 //!
-//! By default, the room excludes the whole change feed and the free space below which the disk alert
+//! By default, that space excludes the whole change feed and the free space below which the disk alert
 //! fires. An operator who has chosen the size of the cache may use both, like other data does.
 
 use kvstore_storage::CacheRoom;
@@ -15,11 +15,11 @@ use crate::{
     limits::{CACHE_MARGIN_BYTES, LOG_OVERHEAD_BYTES},
 };
 
-/// The room for each 100 bytes of live data, as in the manual's "Size a volume".
+/// The disk space for each 100 bytes of live data, as in the manual's "Size a volume".
 const ROOM_PERCENT: u64 = 150;
-/// What a cluster node adds to that, because it may have to receive a Raft snapshot.
+/// The additional space of a cluster node, because it may have to receive a Raft snapshot.
 const SNAPSHOT_PERCENT: u64 = 100;
-/// The least room for each 100 bytes of live data, after the compactions have taken their share.
+/// The least space for each 100 bytes of live data, after the compactions have taken their share.
 const BUSY_ROOM_PERCENT: u64 = 130;
 
 /// The measurements of a data directory at one moment.
@@ -81,7 +81,7 @@ impl CachePlan {
             .saturating_add(purgeable_bytes)
             .saturating_sub(threshold_bytes(self.floor_bytes, disk.working_bytes));
 
-        // The free space counts as well, because a backup or another program may occupy the room.
+        // The free space counts as well, because a backup or another program may fill the volume.
         let usable_bytes = if self.has_chosen_size { purgeable_bytes } else { 0 };
         let above_level = free_bytes
             .saturating_add(usable_bytes)

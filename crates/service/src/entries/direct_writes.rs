@@ -74,7 +74,7 @@ impl Session<'_> {
     }
 
     /// Returns whether the leader would get cache writes and durable writes in one batch. It would take
-    /// them for an atomic batch, which it must accept even if the cache has no room.
+    /// them for an atomic batch, which it must accept even if the cache has no space.
     fn hides_cache_writes(&self, batch: &WriteBatch) -> bool {
         self.scheduler
             .state

@@ -25,13 +25,13 @@ pub(super) struct WrittenBytes {
     pub(super) durable: u64,
 }
 
-/// What the disk allows at one moment.
+/// The limits that the disk imposes at one moment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DiskGrant {
     pub(super) cache_bytes_max: u64,
     /// The counts at which writes must wait.
     pub(super) written_max: WrittenBytes,
-    /// Whether the cache has no room, and also nothing that could be freed.
+    /// Whether the cache has no space, and also nothing that could be freed.
     pub(super) is_exhausted: bool,
 }
 
@@ -71,13 +71,13 @@ impl DiskShare {
     ) -> DiskGrant {
         let sample = Sample { at, room, cache_bytes, written };
         self.estimate_other_data(sample);
-        // The room does not show the latest writes yet, so they are charged against it.
+        // The measured space does not show the latest writes yet, so they are charged against it.
         let visible = self.visible_writes(at).unwrap_or(written);
 
         self.samples.push_back(sample);
         while self.samples.pop_front_if(|old| at - old.at > CACHE_ROOM_SMOOTHING).is_some() {}
 
-        // A compaction lowers the room for a moment, which must not evict anything.
+        // A compaction lowers the available space for a moment, which must not evict anything.
         let recent_limits = self.samples.iter().map(|sample| sample.room.live_bytes_max);
         let live_bytes_max = recent_limits.max().unwrap_or(room.live_bytes_max);
         let share_bytes = live_bytes_max.saturating_sub(self.other_bytes);

@@ -126,7 +126,7 @@ struct Eviction<'a> {
     last: Option<Measurement>,
     /// The counts when the last complete pass began.
     written_before: WrittenBytes,
-    /// What the running pass has read and evicted so far.
+    /// The bytes that the running pass has read and evicted so far.
     read_bytes: u64,
     evicted_bytes: u64,
     /// The earliest time for a pass that only updates the measurement.

@@ -1,4 +1,4 @@
-//! What the service tier and a store tell each other about the *cache*, which consists of the keys
+//! The facts that the service tier and a store exchange about the *cache*, which consists of the keys
 //! that the operator has declared disposable with `--cache-prefix`.
 
 use std::fmt;

@@ -49,7 +49,7 @@ impl ReclaimSchedule {
         self.measure_write_rate(written_bytes);
         let urgency = self.urgency(compactor);
 
-        // The room of a cache on a small volume lasts for less than a second.
+        // On a small volume, a cache can fill its remaining space in less than a second.
         let written = written_bytes.load(Ordering::Relaxed);
         let is_cache_waiting = written != self.written_at_last_round
             && compactor.cache_needs_room.load(Ordering::Relaxed);

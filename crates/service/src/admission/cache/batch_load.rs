@@ -36,7 +36,7 @@ impl BatchLoad {
             }
         }
 
-        // A part does not name its collection. If that is in doubt, both counts include the part,
+        // A part does not name its collection. If it may belong to either kind, both counts include it,
         // because they only need to be upper bounds.
         if load.cache_bytes > 0 {
             load.cache_bytes += part_bytes;

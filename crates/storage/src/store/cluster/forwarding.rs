@@ -69,7 +69,7 @@ pub struct ForwardedMerge {
 
 /// Applies the rules of the leader's service tier to a follower's batch. The batch waits while
 /// transactions use its keys, because a steady stream of batches would otherwise make every attempt of
-/// those transactions conflict. It also waits while the cache must make room.
+/// those transactions conflict. It also waits while the cache must free up space.
 pub trait WriteGate: Send + Sync {
     /// Returns the bounded wait that must precede the write, if there is one. If the wait fails, the
     /// batch must not be written.

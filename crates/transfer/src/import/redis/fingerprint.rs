@@ -19,7 +19,7 @@ use crate::limits::REDIS_CLOCK_DIFFERENCE_MS_MAX;
 
 const NEVER: i64 = i64::MAX;
 
-/// What a copy has found under one key. A key that does not exist has no reading.
+/// The content that a copy has found under one key. A key that does not exist has no reading.
 pub(super) struct KeyReading {
     pub(super) key: RedisKey,
     pub(super) state: KeyState,

@@ -34,7 +34,7 @@ use crate::{
 const FIELD_TTLS_CLAMPED: &str =
     "had fields with an expiry time after 4199-11-24, which will expire on that day";
 
-/// What a recording writer does with a key that it cannot copy.
+/// How a recording writer treats a key that it cannot copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Skips {
     Reported,
