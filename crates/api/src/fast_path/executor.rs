@@ -4,12 +4,13 @@
 //! the output buffer. Any other request runs through the middleware and a regular handler. Both ways
 //! use the same validation and service functions, so they produce the same responses.
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use kvstore_service::{PutOutcome, PutValue, ReadValueResult, ResourceDemand};
 use kvstore_types::{Consistency, Projection, limits::INLINE_VALUE_BYTES_MAX};
 
 use super::{
     auth_cache::ConnectionAuthCache,
+    header_summary::WriteHeaders,
     request::{SimpleRequest, SimpleRequestKind},
     response_buffer::{EntryAction, ResponseBuffer},
 };
@@ -19,7 +20,7 @@ use crate::{
     operation::Operation,
     panics::catch_panic,
     problem::ApiProblem,
-    request::key,
+    request::{headers::parse_idempotency_key, key},
     request_trace::RequestTrace,
     response::Response,
     serializers::put_body::{ParsedPutBody, parse_put},
@@ -58,7 +59,9 @@ impl<'a> Executor<'a> {
         if let Some(api) = self.app.fast_path_state() {
             match simple.kind {
                 SimpleRequestKind::Get => return self.get(api, simple, responses).await,
-                SimpleRequestKind::Put => return self.put(api, simple, responses).await,
+                SimpleRequestKind::Put(headers) => {
+                    return self.put(api, simple, headers, responses).await;
+                }
                 SimpleRequestKind::General => {}
             }
         }
@@ -110,9 +113,13 @@ impl<'a> Executor<'a> {
         &mut self,
         api: &ApiState,
         simple: &SimpleRequest<'_>,
+        WriteHeaders { idempotency_key, prefers_minimal }: WriteHeaders<'_>,
         responses: &mut ResponseBuffer<'_>,
     ) -> Execution {
         let Ok(key) = key::from_path(simple.key) else { return Execution::Skipped };
+        let Ok(idempotency_key) = idempotency_key.map(parse_idempotency_key).transpose() else {
+            return Execution::Skipped;
+        };
         let Ok(ParsedPutBody { value, expiry }) = parse_put(simple.body, &key) else {
             return Execution::Skipped;
         };
@@ -123,26 +130,28 @@ impl<'a> Executor<'a> {
         };
 
         let trace = RequestTrace::unlogged(Operation::PutValue);
-        let put =
-            PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
+        let put = PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key };
         let result =
             catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await;
         trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
 
         match result {
-            Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
-                let (action, status) = if created {
-                    (EntryAction::Created(&key), StatusCode::CREATED)
-                } else {
-                    (EntryAction::Replaced(&key), StatusCode::OK)
-                };
+            Ok(PutOutcome::Stored { mut entry, created, replayed: false }) => {
+                if prefers_minimal {
+                    entry.value = None;
+                }
+                let action =
+                    EntryAction::Stored { key: &key, created, is_minimal: prefers_minimal };
                 responses.push_entry(&entry, action);
-                trace.record_metrics(api, status);
+                trace.record_metrics(
+                    api,
+                    if created { StatusCode::CREATED } else { StatusCode::OK },
+                );
                 Execution::Buffered
             }
             result => {
                 let response =
-                    result.and_then(|outcome| views::put_response(outcome, &HeaderMap::new()));
+                    result.and_then(|outcome| views::put_response(outcome, prefers_minimal));
                 let response = views::with_key_header(response, &key);
                 Execution::Responded(trace.finish(api, response))
             }

@@ -41,8 +41,18 @@ pub(super) struct HeaderSummary<'a> {
     pub(super) content_length: Option<usize>,
     /// Whether the request has a `Content-Type`. A type other than JSON also sets `needs_handler`.
     pub(super) has_content_type: bool,
+    pub(super) write_headers: WriteHeaders<'a>,
     /// Whether the request has a header that only the regular handlers interpret.
     pub(super) needs_handler: bool,
+}
+
+/// The optional headers of a PUT that the fast path interprets, because the clients send them with
+/// every put.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct WriteHeaders<'a> {
+    pub(super) idempotency_key: Option<&'a [u8]>,
+    /// Whether the request has `Prefer: return=minimal`.
+    pub(super) prefers_minimal: bool,
 }
 
 /// The error for a header that only hyper can handle.
@@ -95,6 +105,13 @@ impl<'a> HeaderSummary<'a> {
         } else if name.eq_ignore_ascii_case("accept") {
             let selects_json = value == b"*/*" || value == b"application/json";
             self.needs_handler |= !selects_json;
+        } else if name.eq_ignore_ascii_case("idempotency-key") {
+            let is_repeated = self.write_headers.idempotency_key.is_some();
+            self.needs_handler |= is_repeated;
+            self.write_headers.idempotency_key = Some(value);
+        } else if name.eq_ignore_ascii_case("prefer") {
+            self.needs_handler |= value != b"return=minimal";
+            self.write_headers.prefers_minimal = true;
         } else {
             let is_ignored = IGNORED_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
             self.needs_handler |= !is_ignored;

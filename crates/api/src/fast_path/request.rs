@@ -8,7 +8,7 @@ use axum_core::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use httparse::{Header, Status};
 
-use super::header_summary::HeaderSummary;
+use super::header_summary::{HeaderSummary, WriteHeaders};
 use crate::{operation::KV, request::query::trim_common_parameters};
 
 /// The maximum size of the request line and the headers.
@@ -31,7 +31,7 @@ pub(super) enum ParsedRequest<'a> {
 /// A request that the fast path can handle.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SimpleRequest<'a> {
-    pub(super) kind: SimpleRequestKind,
+    pub(super) kind: SimpleRequestKind<'a>,
     /// The part of the path after the `/kv-store/v1/kv/` prefix.
     pub(super) key: &'a str,
     pub(super) host: &'a [u8],
@@ -43,11 +43,11 @@ pub(super) struct SimpleRequest<'a> {
 
 /// Determines how the fast path executes a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SimpleRequestKind {
+pub(super) enum SimpleRequestKind<'a> {
     /// An unconditional read that returns the entry as JSON.
     Get,
     /// An unconditional write with a JSON body.
-    Put,
+    Put(WriteHeaders<'a>),
     /// Any other request, which must go through the regular handlers.
     General,
 }
@@ -99,7 +99,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
 
 /// The parsed request line and headers of a simple request.
 struct SimpleRequestHeaders<'a> {
-    kind: SimpleRequestKind,
+    kind: SimpleRequestKind<'a>,
     key: &'a str,
     host: &'a [u8],
     authorization: Option<&'a [u8]>,
@@ -117,25 +117,24 @@ impl<'a> SimpleRequestHeaders<'a> {
             return None;
         }
 
-        let HeaderSummary { host, authorization, content_length, has_content_type, needs_handler } =
-            HeaderSummary::scan(request.headers).ok()?;
-        let length = content_length.unwrap_or(0);
+        let summary = HeaderSummary::scan(request.headers).ok()?;
+        let length = summary.content_length.unwrap_or(0);
 
         if method == "GET" && length > 0 {
             return None;
         }
 
         // Unless `needs_handler` is set, a `Content-Type` can only be JSON.
-        let kind = if needs_handler {
+        let kind = if summary.needs_handler {
             SimpleRequestKind::General
-        } else if method == "GET" {
+        } else if method == "GET" && summary.write_headers == WriteHeaders::default() {
             SimpleRequestKind::Get
-        } else if method == "PUT" && has_content_type {
-            SimpleRequestKind::Put
+        } else if method == "PUT" && summary.has_content_type {
+            SimpleRequestKind::Put(summary.write_headers)
         } else {
             SimpleRequestKind::General
         };
-        Some(Self { kind, key, host: host?, authorization, length })
+        Some(Self { kind, key, host: summary.host?, authorization: summary.authorization, length })
     }
 }
 
@@ -192,8 +191,8 @@ impl SimpleRequest<'_> {
 mod tests {
     use super::*;
 
-    fn kind(head: &str, body: &str) -> Option<SimpleRequestKind> {
-        let bytes = format!("{}\r\n\r\n{body}", head.replace('\n', "\r\n"));
+    fn kind(head: &str, body: &str) -> Option<SimpleRequestKind<'static>> {
+        let bytes: &str = format!("{}\r\n\r\n{body}", head.replace('\n', "\r\n")).leak();
         match parse(bytes.as_bytes()) {
             ParsedRequest::Simple(simple) => {
                 assert_eq!(
@@ -210,8 +209,6 @@ mod tests {
     #[test]
     fn requests_from_common_clients_use_the_fast_path() {
         let get = "GET /kv-store/v1/kv/user:1/ HTTP/1.1\nHost: localhost:8000";
-        let put = "PUT /kv-store/v1/kv/a%2Fb/ HTTP/1.1\nhost: x\ncontent-type: application/json\n\
-         content-length: 13";
         for (head, body, expected) in [
             (get.to_owned(), "", Some(SimpleRequestKind::Get)),
             (get.replace("/ ", "/?format=json&_=17 "), "", Some(SimpleRequestKind::Get)),
@@ -230,12 +227,6 @@ mod tests {
             ),
             (format!("{get}\nIf-None-Match: \"5\""), "", Some(SimpleRequestKind::General)),
             (format!("{get}\nX-Request-ID: 5"), "", Some(SimpleRequestKind::General)),
-            (put.to_owned(), "{\"value\":\"a\"}", Some(SimpleRequestKind::Put)),
-            (
-                format!("{put}\nIdempotency-Key: 5"),
-                "{\"value\":\"a\"}",
-                Some(SimpleRequestKind::General),
-            ),
             (
                 "DELETE /kv-store/v1/kv/a HTTP/1.1\nHost: x".to_owned(),
                 "",
@@ -243,6 +234,24 @@ mod tests {
             ),
         ] {
             assert_eq!(kind(&head, body), expected, "{head}");
+        }
+    }
+
+    #[test]
+    fn put_needs_no_handler_for_the_headers_of_the_clients() {
+        let put = "PUT /kv-store/v1/kv/a%2Fb/ HTTP/1.1\nhost: x\ncontent-type: application/json\n\
+         content-length: 13";
+        let direct = |idempotency_key, prefers_minimal| {
+            SimpleRequestKind::Put(WriteHeaders { idempotency_key, prefers_minimal })
+        };
+        for (headers, expected) in [
+            ("", direct(None, false)),
+            ("\nIdempotency-Key: 5", direct(Some(b"5"), false)),
+            ("\nidempotency-key: 5\nPrefer: return=minimal", direct(Some(b"5"), true)),
+            ("\nIdempotency-Key: 5\nIdempotency-Key: 5", SimpleRequestKind::General),
+            ("\nPrefer: return=representation\nPrefer: return=minimal", SimpleRequestKind::General),
+        ] {
+            assert_eq!(kind(&format!("{put}{headers}"), r#"{"value":"a"}"#), Some(expected));
         }
     }
 

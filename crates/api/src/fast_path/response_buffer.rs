@@ -28,8 +28,7 @@ const HEADERS_CAPACITY_BYTES: usize = 512;
 #[derive(Clone, Copy)]
 pub(super) enum EntryAction<'a> {
     Read,
-    Created(&'a Key),
-    Replaced(&'a Key),
+    Stored { key: &'a Key, created: bool, is_minimal: bool },
 }
 
 /// Serialized responses that will be sent in one write.
@@ -118,8 +117,8 @@ impl<'a> ResponseBuffer<'a> {
 /// Writes the status line and the headers that describe `entry`.
 fn write_entry_headers(out: &mut Vec<u8>, entry: &Entry, action: EntryAction<'_>) {
     out.extend_from_slice(match action {
-        EntryAction::Created(_) => b"HTTP/1.1 201 Created\r\n",
-        EntryAction::Read | EntryAction::Replaced(_) => b"HTTP/1.1 200 OK\r\n",
+        EntryAction::Stored { created: true, .. } => b"HTTP/1.1 201 Created\r\n",
+        EntryAction::Read | EntryAction::Stored { created: false, .. } => b"HTTP/1.1 200 OK\r\n",
     });
 
     // Caches do not know an entry's TTL, so they must not store an entry that expires.
@@ -133,14 +132,14 @@ fn write_entry_headers(out: &mut Vec<u8>, entry: &Entry, action: EntryAction<'_>
     write_number(out, entry.header.revision.0);
     out.extend_from_slice(b"\"\r\n");
 
-    if let EntryAction::Created(key) = action
-        && let Some(location) = key::location(key)
-    {
+    let EntryAction::Stored { key, created, is_minimal } = action else { return };
+    if is_minimal {
+        write_header(out, "preference-applied", b"return=minimal");
+    }
+    if created && let Some(location) = key::location(key) {
         write_header(out, "location", location.as_bytes());
     }
-    if let EntryAction::Created(key) | EntryAction::Replaced(key) = action
-        && let Some(encoded_key) = key::header_value(key)
-    {
+    if let Some(encoded_key) = key::header_value(key) {
         write_header(out, "kv-key", encoded_key.as_bytes());
     }
 }

@@ -122,9 +122,13 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
         ));
     }
 
-    // A header that is not ASCII is rejected in the same way as an empty key.
-    let key = IdempotencyKey::new(first.to_str().unwrap_or_default());
-    key.map(Some)
+    parse_idempotency_key(first.as_bytes()).map(Some)
+}
+
+/// Parses the value of an `Idempotency-Key` header.
+pub(crate) fn parse_idempotency_key(value: &[u8]) -> Result<IdempotencyKey, ApiProblem> {
+    // A value that is not UTF-8 is rejected in the same way as an empty key.
+    IdempotencyKey::new(str::from_utf8(value).unwrap_or_default())
         .map_err(|error| ApiProblem::new(ProblemKind::BadRequest, sentence(&error.to_string())))
 }
 

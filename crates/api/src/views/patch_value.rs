@@ -16,7 +16,7 @@ use crate::{
     request::{
         body::{self, BodyLimit},
         conditions,
-        headers::{BodyType, body_type, idempotency_key},
+        headers::{BodyType, body_type, idempotency_key, prefers_minimal},
         key,
     },
     response::Response,
@@ -123,7 +123,7 @@ async fn patch(
     let patch = PatchValue { key: key.clone(), edit, expiry, condition, idempotency };
     match api.session.patch_value(patch).await? {
         PatchOutcome::Stored { entry, created, replayed } => {
-            Ok(stored_response(entry, created, replayed, headers))
+            Ok(stored_response(entry, created, replayed, prefers_minimal(headers)))
         }
         PatchOutcome::NotFound => Err(not_found()),
         PatchOutcome::PatchConflict(reason) => Err(ApiProblem::new(

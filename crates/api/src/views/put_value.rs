@@ -13,7 +13,7 @@ use crate::{
     request::{
         body::{self, BodyLimit},
         conditions,
-        headers::{BodyType, body_type, idempotency_key},
+        headers::{BodyType, body_type, idempotency_key, prefers_minimal},
         key,
         query::{self, Query},
     },
@@ -125,7 +125,7 @@ async fn put(
     };
 
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
-    put_response(api.session.put_value(put).await?, headers)
+    put_response(api.session.put_value(put).await?, prefers_minimal(headers))
 }
 
 /// Returns the media type of the request body, and rejects multipart forms.

@@ -1,27 +1,21 @@
 //! Builds the responses to writes of a single key.
 
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use kvstore_service::PutOutcome;
 use kvstore_types::{Entry, Key};
 
 use crate::{
     problem::{ApiProblem, ProblemKind},
-    request::{
-        headers::prefers_minimal,
-        key::{self, KV_KEY},
-    },
+    request::key::{self, KV_KEY},
     response::{Response, ResponseFormat, headers},
     serializers::entry::entry_body,
 };
 
-/// Builds the response to a put. The request headers determine whether it includes the value.
-pub(crate) fn put_response(
-    result: PutOutcome,
-    headers: &HeaderMap,
-) -> Result<Response, ApiProblem> {
+/// Builds the response to a put. A minimal response omits the value.
+pub(crate) fn put_response(result: PutOutcome, is_minimal: bool) -> Result<Response, ApiProblem> {
     match result {
         PutOutcome::Stored { entry, created, replayed } => {
-            Ok(stored_response(entry, created, replayed, headers))
+            Ok(stored_response(entry, created, replayed, is_minimal))
         }
         PutOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
@@ -33,12 +27,11 @@ pub(super) fn stored_response(
     mut entry: Entry,
     created: bool,
     replayed: bool,
-    request_headers: &HeaderMap,
+    is_minimal: bool,
 ) -> Response {
     let header = entry.header;
     let location = if created { key::location(&entry.key) } else { None };
-    let minimal = prefers_minimal(request_headers);
-    if minimal {
+    if is_minimal {
         entry.value = None;
     }
 
@@ -48,7 +41,7 @@ pub(super) fn stored_response(
     let headers = response.headers_mut();
     headers::set_entry_headers(headers, &header, ResponseFormat::Json);
     headers::set_idempotency_replayed(headers, replayed);
-    headers::set_preference_applied(headers, minimal);
+    headers::set_preference_applied(headers, is_minimal);
     if let Some(location) = location {
         headers.insert(header::LOCATION, location);
     }

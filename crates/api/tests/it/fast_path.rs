@@ -67,7 +67,13 @@ fn common_header() -> impl Strategy<Value = String> {
         "If-Match: \"x",
         "If-Modified-Since: Sun, 22 Nov 2026 21:00:00 GMT",
         "Idempotency-Key: 1",
+        "Idempotency-Key: 1\r\nPrefer: return=minimal",
+        "idempotency-key: 2",
+        "Idempotency-Key:",
+        "Idempotency-Key: a b",
+        "Idempotency-Key: \u{e9}",
         "Prefer: return=minimal",
+        "Prefer: return=representation",
         "X-Request-ID: mine",
         "X-Unknown: \t a  b ",
         "Origin: http://evil.example",
@@ -233,6 +239,32 @@ proptest! {
         let is_in_pieces = chunk_sizes[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
         if !(is_in_pieces && (closed_earlier(&fast.0, &hyper.0) || closed_earlier(&hyper.0, &fast.0))) {
             prop_assert_eq!(fast, hyper);
+        }
+    }
+}
+
+#[tokio::test]
+async fn puts_of_the_clients_and_their_retries_get_identical_responses() {
+    let put = |key: &str, headers: &str, body: &str| RawRequest {
+        line: format!("PUT /kv-store/v1/kv/{key}/ HTTP/1.1"),
+        headers: vec![format!(
+            "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n{headers}",
+            body.len()
+        )],
+        body: body.to_owned(),
+    };
+
+    for preference in ["", "Prefer: return=minimal\r\n"] {
+        for (key, body) in [("a", r#"{"value":"Ada"}"#), ("new", r#"{"value":[1],"ttl":60}"#)] {
+            let headers = format!("Idempotency-Key: 1\r\n{preference}");
+            let [first, retry] = [(); 2].map(|()| put(key, &headers, body));
+            let requests = [first, retry, put(key, &headers, r#"{"value":"other"}"#)];
+
+            let fast = run_requests(&requests, "", &[usize::MAX], None).await;
+            let hyper = run_requests(&requests, FORCE_HYPER_HEADER, &[usize::MAX], None).await;
+            assert_eq!(fast, hyper);
+            assert!(fast.0[2].contains("idempotency-replayed: true"), "{fast:?}");
+            assert!(fast.0[3].starts_with("1 422"), "{fast:?}");
         }
     }
 }
