@@ -61,6 +61,7 @@ fn train_http(bench: &Bench, server: &BenchServer) -> Result<()> {
         (KeyWorkload::Put, keys, OPERATIONS),
         (KeyWorkload::Get, 1_000, OPERATIONS),
         (KeyWorkload::Put, 1_000, OPERATIONS),
+        (KeyWorkload::IdempotentPut, 1_000, OPERATIONS),
         (KeyWorkload::List, keys, OPERATIONS / 10),
     ] {
         let mut load = Dialect::Rest.load(workload, keys, VALUE_BYTES)?;

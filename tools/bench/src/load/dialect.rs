@@ -21,6 +21,8 @@ pub(crate) enum Dialect {
 pub(crate) enum KeyWorkload {
     Get,
     Put,
+    /// A put with an idempotency key, as the clients send it. The peers get a plain write.
+    IdempotentPut,
     /// Writes batches of this many items, which cover all keys before they repeat one.
     Batch(u64),
     /// Reads a range of 100 entries. Redis has no ranges, so it reads 100 keys by name.
@@ -38,7 +40,13 @@ impl Dialect {
         let value = self.value(value_bytes);
         let template = match workload {
             KeyWorkload::Get => self.get(&self.key("any", keys)),
-            KeyWorkload::Put => self.put(&self.key("any", keys), &value),
+            KeyWorkload::IdempotentPut if self == Self::Rest => {
+                let put = self.put(&self.key("any", keys), &value);
+                format!("{put} Idempotency-Key: <text:12><now>")
+            }
+            KeyWorkload::Put | KeyWorkload::IdempotentPut => {
+                self.put(&self.key("any", keys), &value)
+            }
             KeyWorkload::List => self.list(&self.key("any", keys - 100)),
             KeyWorkload::Batch(items) => {
                 let items = if self == Self::Etcd { items.min(ETCD_BATCH_MAX) } else { items };

@@ -8,7 +8,7 @@ use kvstore_testkit::{CitusCluster, PostgresServer};
 
 use crate::{
     bench::Bench,
-    load::{BASE, Dialect, KeyWorkload, LoadSpec, RunLimit, WireProtocol},
+    load::{Dialect, KeyWorkload, LoadSpec, RunLimit},
     report,
     results::Cell,
     servers::{BenchServer, kvstore},
@@ -57,16 +57,10 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
 }
 
 fn loads(keys: u64) -> Result<[(&'static str, LoadSpec); 3]> {
-    let with_idempotency_key = format!(
-        r#"PUT {BASE}/kv/key:<any:{keys}:12>/ {{"value":"<text:100>"}} Idempotency-Key: <text:12><now>"#
-    );
     Ok([
         ("GET", Dialect::Rest.load(KeyWorkload::Get, keys, 100)?),
         ("PUT", Dialect::Rest.load(KeyWorkload::Put, keys, 100)?),
-        (
-            "PUT with an idempotency key",
-            LoadSpec::new(WireProtocol::Http, &[with_idempotency_key])?,
-        ),
+        ("PUT with an idempotency key", Dialect::Rest.load(KeyWorkload::IdempotentPut, keys, 100)?),
     ])
 }
 

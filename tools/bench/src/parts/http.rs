@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use crate::{
     bench::Bench,
     comparison::{Comparison, KVROCKS, KVSTORE, VALKEY, VALUE_BYTES, rates_and_ratios},
-    load::KeyWorkload::{Batch, Get, List, Put},
+    load::KeyWorkload::{Batch, Get, IdempotentPut, List, Put},
     report,
 };
 
@@ -20,6 +20,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
         ("GET", Get, 50),
         ("Ranges of 100 entries", List, 8),
         ("PUT", Put, 50),
+        ("PUT with an idempotency key", IdempotentPut, 50),
         ("PUT, one connection", Put, 1),
         ("Items in batches of 1,000", Batch(bench.count(1_000)), 8),
     ] {
