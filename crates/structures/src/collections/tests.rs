@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
 use crate::{
-    Collection, CollectionHead, Element, TransactionView, ViewError,
+    Collection, CollectionHead, Element, FieldDeadline, FieldTtl, TransactionView, ViewError,
     formats::head::{HeadBody, PagedHead},
     tests::{key, source, transact},
 };
@@ -44,6 +44,35 @@ async fn rollback_also_restores_the_checked_pages() {
     .await
     .unwrap();
     assert_eq!(before, after);
+}
+
+#[tokio::test]
+async fn new_value_of_a_field_leaves_the_member_index_unchanged() {
+    let source = source();
+    let set_fields = |numbers: std::ops::Range<u32>, value: Vec<u8>, ttl| {
+        transact(&source, move |view| {
+            let mut hash = Collection::open(view, key("h"), CollectionKind::Hash)?;
+            for number in numbers {
+                hash.set_field(view, &number.to_be_bytes(), &value, ttl)?;
+                assert_eq!(hash.field(view, &number.to_be_bytes())?.unwrap(), value);
+            }
+            hash.save(view)?;
+            Ok(view.part_writes())
+        })
+    };
+    let deadline = FieldDeadline::at(source.clock.wall().plus_seconds(9_000));
+    set_fields(0..100, vec![0], FieldTtl::Persist).await.unwrap();
+    set_fields(100..200, vec![0], FieldTtl::Until(deadline)).await.unwrap();
+
+    // A long value is stored outside its page.
+    for length in [1, 9, 5_000, 6_000, 0] {
+        for numbers in [40..50, 140..150] {
+            let writes = set_fields(numbers, vec![1; length], FieldTtl::Keep).await.unwrap();
+            let keys = Vec::from_iter(writes.iter().map(|item| item.key.as_str()));
+            let is_index_entry = |key: &&str| key.matches(':').count() > 1;
+            assert!(!keys.is_empty() && !keys.iter().any(is_index_entry), "{length}: {keys:?}");
+        }
+    }
 }
 
 #[test]

@@ -70,17 +70,37 @@ impl Collection {
 
         // A stored field, even an expired one, is replaced in place unless its deadline changes.
         if let Some(old_key) = old_key {
-            let rank = self.rank_of_field(view, old_key, field)?;
             if FieldDeadline::of_sort_key(old_key) == deadline {
                 element.sort_key = old_key;
-                self.elements.edit(view, rank..rank + 1, Some(element))?;
+                self.overwrite_field(view, field, element)?;
                 return Ok(false);
             }
+            let rank = self.rank_of_field(view, old_key, field)?;
             self.elements.edit(view, rank..rank + 1, None)?;
         }
 
         self.placement().insert(view, element, deadline)?;
         Ok(!old_expiry.exists())
+    }
+
+    /// Replaces the stored element of a field by one with the same sort key.
+    fn overwrite_field(
+        &mut self,
+        view: &mut TransactionView,
+        field: &[u8],
+        element: Element,
+    ) -> Result<(), ViewError> {
+        let is_paged = self.elements.paged_head().is_some();
+        // Only a field without a TTL is sure to have a unique sort key.
+        if is_paged && element.sort_key < FIRST_EXPIRING_KEY {
+            return self.elements.edit_tree(view, |paged| paged.overwrite(None, element));
+        }
+
+        let rank = self.rank_of_field(view, element.sort_key, field)?;
+        if is_paged {
+            return self.elements.edit_tree(view, |paged| paged.overwrite(Some(rank), element));
+        }
+        self.elements.edit(view, rank..rank + 1, Some(element))
     }
 
     /// Adds a field without a TTL, which the hash is known not to have.

@@ -62,6 +62,40 @@ impl PagedElements<'_> {
         Ok(())
     }
 
+    /// Replaces the element that has the member and the sort key of `element`, so the index stays
+    /// unchanged. `rank` is only needed if other elements can have that sort key too.
+    pub(crate) fn overwrite(
+        &mut self,
+        rank: Option<u64>,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        let mut tree = self.tree();
+        if let Some(rank) = rank {
+            let old = self.cell_at(rank)?;
+            let cell = self.store_in_place_of(&old, element)?;
+            return tree.splice(self, rank..rank + 1, Some(&cell));
+        }
+
+        let found = self.find_unique(element.sort_key)?;
+        let old = self.decode(found.bytes.clone())?;
+        let cell = self.store_in_place_of(&old, element)?;
+        tree.overwrite(self, &found, &cell)
+    }
+
+    /// Replaces the payload of `old`, and returns the new cell.
+    fn store_in_place_of(
+        &mut self,
+        old: &LeafCell,
+        element: Element,
+    ) -> Result<Vec<u8>, ViewError> {
+        self.delete_payload_of(old)?;
+        let freed = match *old {
+            LeafCell::Overflow { part, .. } => Some(part),
+            LeafCell::InPage(_) => None,
+        };
+        self.store_payload(element, freed)
+    }
+
     /// Deletes the overflow values and the index entries of a range of ranks.
     #[inline]
     fn delete_entries_of_range(
@@ -91,12 +125,7 @@ impl PagedElements<'_> {
 
     /// Deletes the overflow value and the index entry of a cell.
     fn delete_entries_of(&mut self, cell: &LeafCell) -> Result<(), ViewError> {
-        if let LeafCell::Overflow { part, .. } = cell {
-            self.view.delete_part(&self.head.tree.part_key(*part))?;
-        }
-
-        let size = cell.size(self.kind);
-        self.head.bytes = self.head.bytes.checked_sub(size).ok_or_else(|| self.inconsistency())?;
+        self.delete_payload_of(cell)?;
 
         if has_members(self.kind) {
             let member_hash = self.member_hash(cell)?;
@@ -105,42 +134,58 @@ impl PagedElements<'_> {
         Ok(())
     }
 
-    /// Writes an element's overflow value and index entry, and returns its cell. `freed` is the
-    /// number of the overflow value that the element replaces. Reusing that number lets a reader
-    /// that retries after the change ask for the same parts as before.
+    /// Deletes the overflow value of a cell, and subtracts its size from that of the collection.
+    fn delete_payload_of(&mut self, cell: &LeafCell) -> Result<(), ViewError> {
+        if let LeafCell::Overflow { part, .. } = cell {
+            self.view.delete_part(&self.head.tree.part_key(*part))?;
+        }
+
+        let size = cell.size(self.kind);
+        self.head.bytes = self.head.bytes.checked_sub(size).ok_or_else(|| self.inconsistency())?;
+        Ok(())
+    }
+
+    /// Writes an element's overflow value and index entry, and returns its cell.
     fn store(&mut self, element: Element, freed: Option<u64>) -> Result<Vec<u8>, ViewError> {
         if self.is_too_wide(element.sort_key) {
             return Err(self.inconsistency());
         }
 
-        let mut cell = self.encode_sort_key(element.sort_key);
-        let is_large = element.payload.len() > self.view.collections().payload_in_page_bytes();
-        let is_indexed = has_members(self.kind);
-
-        // Only an index entry and the cell of an overflow value contain the hash.
-        let member_hash = if is_large || is_indexed {
-            hash(element.member(self.kind).ok_or_else(|| self.inconsistency())?)
-        } else {
-            0
-        };
-        if is_indexed {
-            self.index().put(member_hash, cell.clone().into())?;
+        if has_members(self.kind) {
+            let member_hash = self.hash_of_member(&element)?;
+            let sort_key = self.encode_sort_key(element.sort_key);
+            self.index().put(member_hash, sort_key.into())?;
         }
+        self.store_payload(element, freed)
+    }
 
+    /// Writes an element's overflow value, and returns its cell. `freed` is the number of the
+    /// overflow value that the element replaces. Reusing that number lets a reader that retries
+    /// after the change ask for the same parts as before.
+    fn store_payload(
+        &mut self,
+        element: Element,
+        freed: Option<u64>,
+    ) -> Result<Vec<u8>, ViewError> {
         let size = element.size(self.kind);
         self.head.bytes = self.head.bytes.checked_add(size).ok_or_else(|| self.inconsistency())?;
 
-        if is_large {
+        let mut cell = self.encode_sort_key(element.sort_key);
+        if element.payload.len() > self.view.collections().payload_in_page_bytes() {
             let part = match freed {
                 Some(part) => part,
                 None => self.allocate()?,
             };
-            put_overflow_reference(&mut cell, member_hash, part, size);
+            put_overflow_reference(&mut cell, self.hash_of_member(&element)?, part, size);
             self.view.put_part(&self.head.tree.part_key(part), element.payload)?;
         } else {
             put_payload(&mut cell, &element.payload);
         }
         Ok(cell)
+    }
+
+    fn hash_of_member(&self, element: &Element) -> Result<u128, ViewError> {
+        element.member(self.kind).map(hash).ok_or_else(|| self.inconsistency())
     }
 
     /// Starts loading the overflow values at one end into the store's cache. The pops of one key

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kvstore_types::{CollectionKind, Key};
 
 use self::{leaf_cell::LeafCell, member_index::MemberIndex};
-use super::tree::{CountedTree, PageStore};
+use super::tree::{CountedTree, FoundCell, PageStore};
 use crate::{
     TransactionView, ViewError,
     formats::{
@@ -79,15 +79,19 @@ impl<'a> PagedElements<'a> {
 
     /// Returns the element with a sort key that the index has named, and that no other element has.
     pub(super) fn element_at(&mut self, sort_key: u128) -> Result<Element, ViewError> {
+        let found = self.find_unique(sort_key)?;
+        self.load(self.decode(found.bytes)?)
+    }
+
+    fn find_unique(&mut self, sort_key: u128) -> Result<FoundCell, ViewError> {
         // The wanted cell is the last one before the next higher sort key.
         let next_key = self.encode_sort_key(sort_key.wrapping_add(1));
-        let cell = self.tree().last_before(self, &next_key)?.ok_or_else(|| self.inconsistency())?;
+        let found = self.tree().last_before(self, &next_key)?;
 
-        let cell = self.decode(cell)?;
-        if cell.sort_key() != sort_key {
-            return Err(self.inconsistency());
+        match found {
+            Some(found) if found.bytes.starts_with(&self.encode_sort_key(sort_key)) => Ok(found),
+            _ => Err(self.inconsistency()),
         }
-        self.load(cell)
     }
 
     /// Returns the rank that a member has or would have, if equal sort keys are in the order of

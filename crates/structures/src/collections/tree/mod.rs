@@ -15,6 +15,7 @@ mod splice;
 #[cfg(test)]
 mod tests;
 
+pub(super) use self::search::FoundCell;
 use crate::formats::page::{ChildRef, TreePage};
 
 pub(super) const ROOT_PAGE: u64 = 0;

@@ -11,6 +11,15 @@ struct Candidate<'a> {
     keys: &'a [Vec<u8>],
 }
 
+/// A cell, and the leaf in which a search has found it.
+pub(crate) struct FoundCell {
+    pub(crate) bytes: Bytes,
+    pub(super) leaf: TreePage,
+    pub(super) leaf_number: u64,
+    /// The position of the cell in its leaf.
+    pub(super) index: usize,
+}
+
 impl CountedTree {
     /// Returns the number of cells whose sort key is less than `key`. It also returns the next cell
     /// if that is in the leaf where the search ends.
@@ -47,18 +56,21 @@ impl CountedTree {
         &self,
         store: &mut S,
         key: &[u8],
-    ) -> Result<Option<Bytes>, S::Error> {
+    ) -> Result<Option<FoundCell>, S::Error> {
         let mut page = self.root(store)?;
+        let mut number = ROOT_PAGE;
         loop {
             // The index of the last cell whose sort key is less than `key`.
             let Some(index) = page.find_key(key).checked_sub(1) else { return Ok(None) };
             let cell = page.cell(index).ok_or_else(|| store.inconsistency())?;
             if page.level() == 0 {
-                return Ok(Some(page.bytes().slice_ref(cell)));
+                let bytes = page.bytes().slice_ref(cell);
+                return Ok(Some(FoundCell { bytes, leaf: page, leaf_number: number, index }));
             }
 
             let child = ChildRef::from_cell(cell).ok_or_else(|| store.inconsistency())?;
             page = self.child(store, &page, child)?;
+            number = child.page;
         }
     }
 

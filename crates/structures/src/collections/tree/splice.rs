@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::{
-    CountedTree, PageStore, ROOT_PAGE,
+    CountedTree, FoundCell, PageStore, ROOT_PAGE,
     rebalance::{ParentCells, SplitPoint},
 };
 use crate::formats::page::{ChildRef, TreePage};
@@ -61,6 +61,25 @@ impl CountedTree {
         self.length = root.count();
         // An empty tree has no root page.
         store.write(ROOT_PAGE, (self.length > 0).then_some(root))
+    }
+
+    /// Replaces a cell whose sort key is unique by one with the same sort key. The tree must not have
+    /// changed since the cell was found. The pages above the leaf change only if it splits, so
+    /// `HSET` on a large hash needs no second descent.
+    pub(crate) fn overwrite<S: PageStore>(
+        &mut self,
+        store: &mut S,
+        FoundCell { leaf, leaf_number, index, .. }: &FoundCell,
+        cell: &[u8],
+    ) -> Result<(), S::Error> {
+        let leaf = leaf.splice(*index..index + 1, &[cell]).ok_or_else(|| store.inconsistency())?;
+        if !self.must_split(&leaf) {
+            return store.write(*leaf_number, Some(leaf));
+        }
+
+        let sort_key = cell.get(..self.key_bytes).ok_or_else(|| store.inconsistency())?;
+        let (rank, _) = self.seek(store, sort_key)?;
+        self.splice(store, rank..rank + 1, Some(cell))
     }
 
     /// Applies an edit below a page. Returns the new page, which may be empty or too large.

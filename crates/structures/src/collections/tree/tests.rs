@@ -258,3 +258,23 @@ fn read_beyond_the_last_rank_fails_instead_of_repeating_cells() {
     model.apply(&TreeOperation::Insert(1, 4, 10));
     assert!(model.read(0..11, true).is_err());
 }
+
+#[test]
+fn overwritten_cells_grow_and_shrink_in_a_tree_of_any_height() {
+    for (length, page_bytes) in [(1, 32), (3, 64), (200, 32), (200, 300)] {
+        let mut model = TreeModel::new(page_bytes);
+        for key in 0..length {
+            model.apply(&TreeOperation::Insert(key, 2, 1));
+        }
+
+        for step in 0..400_usize {
+            let rank = step * 7_919 % model.cells.len();
+            let cell = [vec![rank as u8], vec![step as u8; step * 31 % 40]].concat();
+            let found = model.tree.last_before(&mut model.store, &[rank as u8 + 1]).unwrap();
+
+            model.tree.overwrite(&mut model.store, &found.unwrap(), &cell).unwrap();
+            model.cells[rank] = cell;
+            model.check();
+        }
+    }
+}
