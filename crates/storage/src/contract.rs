@@ -97,7 +97,8 @@
 //!   a different history. A store without a change feed returns `NotSupported`. Some stores order
 //!   revisions only per key. For such a store, commit order means that all nodes report the same
 //!   order, that this order follows the history of each key, and that write A comes before write B
-//!   if A was acknowledged before B began.
+//!   if A was acknowledged before B began. The write of a [message](crate::is_message_key) may be
+//!   visible only in the change feed.
 //! - C36. `latest_revision` is at least the revision of every write that its node has read, and is
 //!   below the revision of every write that begins later, on any node and for any key.
 //!

@@ -16,6 +16,7 @@ pub mod job_health;
 pub mod limits;
 pub mod long_work;
 mod memory;
+mod message_keys;
 pub mod metrics;
 mod part_keys;
 mod position;
@@ -48,6 +49,7 @@ pub use memory::{
     response::ResponseReservation,
     value::{ValueReservation, reserve_for_entry, reserve_for_patch},
 };
+pub use message_keys::{MESSAGE_PREFIX, MESSAGE_SUFFIX, is_message_key};
 pub use metrics::describe_metrics;
 pub use part_keys::{PART_PREFIX, owner_record_of};
 pub use position::Position;

@@ -10,7 +10,7 @@ use super::{
     applied_state::AppliedState,
     archive_retention::ArchiveRetention,
     change_feed::ChangeFeed,
-    commit_record::CommitRecord,
+    commit_record::{CommitRecord, MessageStorage},
     wal::{
         AppendError, LogStats, RecordId, WriteAheadLog,
         mark::{AppliedPosition, HighWaterMark},
@@ -82,6 +82,10 @@ impl CommitLog for LocalLog {
         let end = self.wal.lock().end();
         self.feed.publish(id, &record, end);
         Ok(())
+    }
+
+    fn message_storage(&self) -> MessageStorage {
+        MessageStorage::LogOnly
     }
 
     fn change_feed(&self) -> &Arc<ChangeFeed> {

@@ -22,7 +22,9 @@ use kvstore_storage::EngineError;
 use kvstore_types::{Outcome, WriteBatch};
 
 use self::{
-    applied_state::AppliedState, change_feed::ChangeFeed, commit_record::CommitRecord,
+    applied_state::AppliedState,
+    change_feed::ChangeFeed,
+    commit_record::{CommitRecord, MessageStorage},
     wal::LogStats,
 };
 use crate::config::ChangeRetention;
@@ -43,6 +45,11 @@ pub trait CommitLog: Send + Sync {
     /// earlier time.
     fn logs_rejections(&self) -> bool {
         false
+    }
+
+    /// Returns how the messages in this log's records are applied.
+    fn message_storage(&self) -> MessageStorage {
+        MessageStorage::Entries
     }
 
     /// Fails if a batch contains a forwarded request that may no longer be committed.

@@ -12,7 +12,7 @@ use crate::{
     config::EmbeddedConfig,
     entry_cache::key_state::CachedKeyState,
     limits::FLUSHES_MAX,
-    log::commit_record::{CommitRecord, NewState},
+    log::commit_record::{CommitRecord, MessageStorage},
     tables::{
         StorageEngine, Table,
         applied_tip::AppliedLogTip,
@@ -74,10 +74,9 @@ impl<T: StorageEngine> ArchiveReplay<T> {
         deletions.apply(&mut record.keys);
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
-            let entry = match &change.after {
-                NewState::Put(header, value) => Some((*header, value.clone())),
-                NewState::Deleted(_) | NewState::Expired => None,
-            };
+            // The log of a single node has no deletions for its messages.
+            let entry = change.stored_entry(MessageStorage::LogOnly);
+            let entry = entry.map(|(header, value)| (header, value.clone()));
             self.batch.add_key(change, Arc::new(CachedKeyState::new(id.number, entry)));
         }
 

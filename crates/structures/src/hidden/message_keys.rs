@@ -1,8 +1,7 @@
 //! The reserved keys under which published messages are stored. `messages.rs` describes them.
 
-pub const PREFIX: &str = "pubsub:";
-
-pub(super) const RESERVED_SUFFIX: char = '\u{fdd0}';
+pub use kvstore_storage::MESSAGE_PREFIX as PREFIX;
+pub(super) use kvstore_storage::MESSAGE_SUFFIX as RESERVED_SUFFIX;
 
 /// This key has no colon after the prefix, so no version treats it as a message.
 pub(super) const SILENCE_MARKER: &str = "pubsub:\u{fdd0}";

@@ -3,7 +3,7 @@
 //! A message is an entry with a one-second TTL, so the change feed carries it to every node in
 //! commit order. Its key is `pubsub:<channel>:<number>` followed by U+FDD0, a Unicode noncharacter.
 //! Keys with that prefix and that last character are reserved. Clients cannot read or write them,
-//! and listings skip them.
+//! and listings skip them. A single node therefore keeps a message only in its log.
 //!
 //! An HTTP write to an ordinary key of the form `pubsub:<channel>:<anything>` also publishes its
 //! value. A transaction that only wants to store such a key adds the *silence marker* to its batch.

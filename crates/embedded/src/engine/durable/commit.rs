@@ -149,13 +149,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             idempotency_bytes: record.idempotency_bytes,
         };
 
+        let messages = self.log.message_storage();
         let cache_write = self.cached.cache().begin_write(id.number, record.keys.len());
         let _locked_queue = self.dirty.add_record(record, tip, |change| {
-            let entry = match &change.after {
-                NewState::Put(header, value) => Some((*header, value)),
-                NewState::Deleted(_) | NewState::Expired => None,
-            };
-            cache_write.put(&change.key, entry)
+            cache_write.put(&change.key, change.stored_entry(messages))
         });
 
         // Publish the new position before the keys become visible, which happens when the two

@@ -9,7 +9,7 @@ mod codec;
 #[cfg(test)]
 mod tests;
 
-use kvstore_storage::Position;
+use kvstore_storage::{Position, is_message_key};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Timestamp, Value};
 
 pub(crate) use self::codec::add_values;
@@ -91,7 +91,27 @@ pub enum IdempotencyChange {
     Evicted { key: IdempotencyKey, stamp: Timestamp },
 }
 
+/// Where a store keeps published messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MessageStorage {
+    /// A message leaves its key empty, so it is neither written to the tables nor deleted later.
+    /// `PUBLISH` to many channels needs this.
+    LogOnly,
+    /// A message is an entry like any other. A cluster needs this, because its nodes must reach the
+    /// same state, and those of version 0.2.0 store messages.
+    Entries,
+}
+
 impl KeyChange {
+    /// Returns the entry that the key has once the change is applied.
+    #[inline]
+    pub(crate) fn stored_entry(&self, messages: MessageStorage) -> Option<(Header, &Value)> {
+        let NewState::Put(header, value) = &self.after else { return None };
+
+        let is_log_only = messages == MessageStorage::LogOnly && is_message_key(self.key.as_str());
+        if is_log_only { None } else { Some((*header, value)) }
+    }
+
     /// Returns the revision of the batch that made the change, or `None` for an expiry, which
     /// belongs to no batch.
     pub(crate) const fn batch_revision(&self) -> Option<Revision> {

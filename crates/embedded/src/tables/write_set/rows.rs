@@ -62,7 +62,10 @@ impl WriteSet {
             }
 
             let Some(CachedEntry { header, value }) = &last_change.state.entry else {
-                row(Table::Entries, key.as_bytes(), None);
+                // A key that has come and gone within the set was never stored.
+                if first_change.before.is_some() {
+                    row(Table::Entries, key.as_bytes(), None);
+                }
                 continue;
             };
             EntryRecord::encode(header, value, &mut encoded);

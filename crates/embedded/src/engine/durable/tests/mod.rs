@@ -4,6 +4,7 @@ mod blocked_write_back;
 mod caching;
 mod early_evictions;
 mod install;
+mod messages;
 mod pages;
 mod prefetch;
 mod queued_groups;

@@ -1,13 +1,15 @@
 //! Published messages and stored keys are separate, although both use the prefix `pubsub:`.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::{
     support::{
         backend::{Backend, test_each_backend},
         chromium::Browser,
         resp_client::{LISTEN, RespClient, assert_starts_with},
-        running::{ServerProcess, expect_exit, text},
+        running::{ServerProcess, expect_exit, kvstore, run, text},
     },
     web::data_browser::wait_for,
 };
@@ -73,8 +75,8 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed(backend: Backend)
     let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, start) = (RespClient::connect(&server), cursor(&server));
     assert_eq!(wire.query("MSET a 1 z 2"), "+OK");
-    // A published message is stored as an entry that expires after one second, so publish new
-    // messages before each check.
+    // A message can be stored as an entry that expires after one second, so publish new messages
+    // before each check.
     let mut publish =
         || assert_eq!(wire.query("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
     for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
@@ -124,6 +126,30 @@ fn http_clients_receive_and_publish_messages(backend: Backend) {
         [subscriber.next(), subscriber.next()],
         ["[message news hello]", "[message news from HTTP]"]
     );
+}
+
+#[test]
+fn watcher_of_a_single_node_resumes_its_messages_after_a_crash() {
+    let dir = TempDir::new().expect("a directory");
+    let mut server = ServerProcess::start(dir.path(), &LISTEN);
+    let start = cursor(&server);
+    let payloads = ["first", &"x".repeat(100_000), "last"].map(str::to_owned);
+    let mut wire = RespClient::connect(&server);
+    for payload in &payloads {
+        assert_eq!(wire.query(&format!("PUBLISH news {payload}")), ":0");
+    }
+    server.signal(Signal::KILL);
+    server.wait();
+
+    let server = ServerProcess::start(dir.path(), &LISTEN);
+    let url = format!("{}/kv-store/v1/changes/?cursor={start}&prefix=pubsub:news:", server.url);
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["--silent", &url]);
+    let page = serde_json::from_slice(&run(curl, b"").stdout).unwrap();
+    assert_eq!(column(&page, "changes", "value"), json!(payloads));
+
+    server.stop();
+    expect_exit(&run(kvstore(&["check", dir.path().to_str().unwrap()]), b""), 0);
 }
 
 fn the_data_browser_shows_keys_under_the_prefix_but_no_messages(backend: Backend) {
