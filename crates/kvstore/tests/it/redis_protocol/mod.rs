@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod backends;
 mod bad_input;
+mod bitmaps;
 pub(crate) mod collections;
 mod databases;
 mod differential;

@@ -19,6 +19,9 @@ use crate::{
     protocol::reply::Reply,
 };
 
+const WORD_BYTES: usize = size_of::<u64>();
+const WORD_BITS: usize = u64::BITS as usize;
+
 /// The `flip` mask of [`masked`] that leaves the bytes unchanged.
 const FLIP_NONE: u8 = 0;
 const FLIP_ALL: u8 = 0xff;
@@ -43,9 +46,14 @@ pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     }
 
     let bits = bit_range(&value.bytes, (start, end), unit);
-    let counts =
-        masked(&value.bytes, bits, FLIP_NONE).map(|(_, byte)| u64::from(byte.count_ones()));
-    Ok(counts.sum::<u64>().into())
+    let BitWords { before, words, after } = BitWords::of(&value.bytes, bits);
+
+    let in_words: usize =
+        words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize).sum();
+    let edges =
+        masked(&value.bytes, before, FLIP_NONE).chain(masked(&value.bytes, after, FLIP_NONE));
+    let in_edges: usize = edges.map(|(_, byte)| byte.count_ones() as usize).sum();
+    Ok(Reply::count(in_words + in_edges))
 }
 
 pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -70,7 +78,13 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     // To find a clear bit, search the inverted bytes for a set bit.
     let flip = if bit == 0 { FLIP_ALL } else { FLIP_NONE };
     let bits = bit_range(&value.bytes, (start.unwrap_or(0), end.unwrap_or(-1)), unit);
-    let found = masked(&value.bytes, bits.clone(), flip).find(|(_, byte)| *byte != 0);
+
+    let BitWords { before, words, .. } = BitWords::of(&value.bytes, bits.clone());
+    let skipped_words = words.iter().take_while(|word| **word == [flip; WORD_BYTES]).count();
+    let rest = before.end + skipped_words * WORD_BITS..bits.end;
+    let found = masked(&value.bytes, before, flip)
+        .chain(masked(&value.bytes, rest, flip))
+        .find(|(_, byte)| *byte != 0);
 
     Ok(match found {
         Some((first_bit, byte)) => Reply::count(first_bit + byte.leading_zeros() as usize),
@@ -172,6 +186,28 @@ fn bit_range(bytes: &[u8], (start, end): (i64, i64), unit: usize) -> Range<usize
     let first = position_of_index(start, length).min(length);
     let after_last = (position_of_index(end, length) + 1).min(length);
     first * unit..after_last * unit
+}
+
+/// A range of bits, divided so that most of it is examined a word at a time. `BITCOUNT` and `BITPOS`
+/// on large bitmaps need this.
+struct BitWords<'a> {
+    /// The bits before the first word.
+    before: Range<usize>,
+    words: &'a [[u8; WORD_BYTES]],
+    /// The bits after the last word.
+    after: Range<usize>,
+}
+
+impl<'a> BitWords<'a> {
+    fn of(bytes: &'a [u8], bits: Range<usize>) -> Self {
+        let start = bits.start.next_multiple_of(8).min(bits.end);
+        // A range that is empty or ends within its first byte has no whole bytes.
+        let whole_bytes = bytes.get(start / 8..bits.end / 8).unwrap_or_default();
+        let (words, _) = whole_bytes.as_chunks();
+
+        let end = start + words.len() * WORD_BITS;
+        Self { before: bits.start..start, words, after: end..bits.end }
+    }
 }
 
 /// Returns the bytes that contain a range of bits, each with the position of its first bit. They
