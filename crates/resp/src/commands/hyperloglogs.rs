@@ -6,7 +6,7 @@ use kvstore_structures::TransactionValue;
 
 use super::strings::values::read_string;
 use crate::{
-    data::hyperloglog::HyperLogLog,
+    data::hyperloglog::{DenseCounter, HyperLogLog},
     error::CommandError,
     handler::{
         arguments::split,
@@ -22,20 +22,40 @@ pub(super) const fn steps(arguments: &[Bytes]) -> usize {
 }
 
 pub(super) fn pfadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (names @ [name], elements) = split(arguments)?;
-    let mut counter = union(context, names)?;
+    let ([name], elements) = split(arguments)?;
+    let key = context.key(name)?;
+    let stored = read_string(context, &key)?;
+    context.view.caller().check_key(Permission::Write, &key)?;
+
+    let changed = with_elements(stored.as_ref().map(|value| &*value.bytes), elements)?;
+    let Some(counter) = changed else { return Ok(false.into()) };
+    save(context, name, counter)?;
+    Ok(true.into())
+}
+
+/// Returns a stored counter with more elements, or `None` if they do not change it.
+fn with_elements(
+    stored: Option<&[u8]>,
+    elements: &[Bytes],
+) -> Result<Option<Vec<u8>>, CommandError> {
+    if let Some(mut counter) = stored.and_then(DenseCounter::of) {
+        for element in elements {
+            counter.add(element);
+        }
+        return Ok(counter.encode_if_changed());
+    }
+
+    let mut counter = HyperLogLog::new();
+    if let Some(stored) = stored {
+        counter.merge(stored)?;
+    }
 
     // Creating the key counts as a change, even without any elements.
-    let exists = context.view.contains(&context.key(name)?, Permission::Write)?;
-    let mut is_changed = !exists;
+    let mut is_changed = stored.is_none();
     for element in elements {
         is_changed |= counter.add(element);
     }
-
-    if is_changed {
-        save(context, name, &counter)?;
-    }
-    Ok(is_changed.into())
+    Ok(is_changed.then(|| counter.encode()))
 }
 
 pub(super) fn pfcount(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
@@ -45,7 +65,7 @@ pub(super) fn pfcount(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comm
 pub(super) fn pfmerge(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     let ([destination], _) = split(names)?;
     let counter = union(context, names)?;
-    save(context, destination, &counter).map(|()| Reply::OK)
+    save(context, destination, counter.encode()).map(|()| Reply::OK)
 }
 
 fn union(context: &mut CommandContext<'_>, names: &[Bytes]) -> Result<HyperLogLog, CommandError> {
@@ -61,9 +81,9 @@ fn union(context: &mut CommandContext<'_>, names: &[Bytes]) -> Result<HyperLogLo
 fn save(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    counter: &HyperLogLog,
+    counter: Vec<u8>,
 ) -> Result<(), CommandError> {
     let key = context.key(name)?;
     let previous = read_string(context, &key)?.unwrap_or_default();
-    Ok(context.view.put(&key, TransactionValue { bytes: counter.encode().into(), ..previous })?)
+    Ok(context.view.put(&key, TransactionValue { bytes: counter.into(), ..previous })?)
 }

@@ -8,8 +8,11 @@
 //! sparse   00nnnnnn: n + 1 zeros; 01nnnnnn nnnnnnnn: n + 1 zeros; 1vvvvvnn: n + 1 times v + 1
 //! ```
 
+mod dense;
 mod estimate;
 
+pub(crate) use self::dense::DenseCounter;
+use self::dense::{dense_registers, pack, unpack};
 use crate::{
     data::hyperloglog::estimate::{INDEX_BITS, RANK_MAX, REGISTERS, estimate_count},
     error::CommandError,
@@ -21,9 +24,6 @@ const SPARSE: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SPARSE_BYTES_MAX: usize = 3_000;
 const SPARSE_RANK_MAX: u8 = 32;
-/// The dense encoding packs four registers into three bytes.
-const DENSE_BYTES: usize = REGISTERS / 4 * 3;
-const RANK_MASK: u8 = 0b11_1111;
 /// The first byte of a run of zeros whose length needs two bytes, without the length.
 const LONG_ZEROS: u8 = 0b0100_0000;
 /// The byte of a run of registers that are not zero, without their rank and the length.
@@ -52,23 +52,19 @@ impl HyperLogLog {
             Some(([b'H', b'Y', b'L', b'L', SPARSE, ..], runs)) => {
                 self.merge_sparse(runs).ok_or(CORRUPT)
             }
-            Some(([b'H', b'Y', b'L', b'L', DENSE, ..], packed)) if packed.len() == DENSE_BYTES => {
-                self.merge_dense(packed);
+            _ => {
+                self.merge_dense(dense_registers(stored).ok_or(INVALID)?);
                 Ok(())
             }
-            _ => Err(INVALID),
         }
     }
 
     /// Returns whether the counter has changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur2::murmur64a(element, SEED);
-        let rank = ((hash >> INDEX_BITS).trailing_zeros() as u8 + 1).min(RANK_MAX as u8);
+        let (index, rank) = index_and_rank(element);
 
-        // The remainder is always a valid index.
-        let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) else {
-            return false;
-        };
+        // The index is always valid.
+        let Some(register) = self.registers.get_mut(index) else { return false };
         let is_changed = rank > *register;
         *register = rank.max(*register);
         is_changed
@@ -91,19 +87,13 @@ impl HyperLogLog {
         self.encode_sparse().unwrap_or_else(|| self.encode_dense())
     }
 
-    /// Unpacks four registers `a` to `d` from each three bytes, shown here with the high bit first:
-    ///
-    /// ```text
-    /// bbaaaaaa ccccbbbb ddddddcc
-    /// ```
     fn merge_dense(&mut self, packed: &[u8]) {
         let (quads, _) = self.registers.as_chunks_mut::<4>();
         let (triples, _) = packed.as_chunks();
 
-        for (registers, &[first, second, third]) in quads.iter_mut().zip(triples) {
-            let ranks = [first, first >> 6 | second << 2, second >> 4 | third << 4, third >> 2];
-            for (register, rank) in registers.iter_mut().zip(ranks) {
-                *register = (rank & RANK_MASK).max(*register);
+        for (registers, triple) in quads.iter_mut().zip(triples) {
+            for (register, rank) in registers.iter_mut().zip(unpack(*triple)) {
+                *register = rank.max(*register);
             }
         }
 
@@ -134,13 +124,9 @@ impl HyperLogLog {
         rest.is_empty().then_some(())
     }
 
-    /// Packs the registers in the layout that `merge_dense` shows.
     fn encode_dense(&self) -> Vec<u8> {
         let (quads, _) = self.registers.as_chunks();
-        let packed: Vec<[u8; 3]> = quads
-            .iter()
-            .map(|&[a, b, c, d]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2])
-            .collect();
+        let packed: Vec<[u8; 3]> = quads.iter().copied().map(pack).collect();
         [&header(DENSE), packed.as_flattened()].concat()
     }
 
@@ -151,7 +137,9 @@ impl HyperLogLog {
         }
 
         let mut out = header(SPARSE);
-        for run in self.registers.chunk_by(u8::eq) {
+        let mut rest = &self.registers[..];
+        while !rest.is_empty() {
+            let run = rest.split_off(..run_length(rest)?)?;
             let length_minus_one = run.len() - 1;
             match *run.first()? {
                 0 if length_minus_one < usize::from(LONG_ZEROS) => out.push(length_minus_one as u8),
@@ -172,6 +160,25 @@ impl HyperLogLog {
 
         (out.len() <= SPARSE_BYTES_MAX).then_some(out)
     }
+}
+
+/// Returns the register that an element selects, and the element's rank.
+fn index_and_rank(element: &[u8]) -> (usize, u8) {
+    let hash = murmur2::murmur64a(element, SEED);
+    let rank = ((hash >> INDEX_BITS).trailing_zeros() as u8 + 1).min(RANK_MAX as u8);
+    (hash as usize % REGISTERS, rank)
+}
+
+/// Returns the number of leading registers with the same rank. It compares blocks of registers
+/// first, because a small counter has long runs of zeros. `PFADD` on such a counter needs this.
+fn run_length(registers: &[u8]) -> Option<usize> {
+    const BLOCK: usize = 16;
+    let rank = *registers.first()?;
+
+    let (blocks, _) = registers.as_chunks();
+    let in_blocks = blocks.iter().take_while(|block| **block == [rank; BLOCK]).count() * BLOCK;
+    let in_rest = registers.get(in_blocks..)?.iter().take_while(|next| **next == rank).count();
+    Some(in_blocks + in_rest)
 }
 
 fn header(encoding: u8) -> Vec<u8> {
