@@ -175,16 +175,18 @@ const SPECS: &[CommandSpec] = commands! {
     "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] keys::flush::flushall;
 
     "expire"       -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "expire", expire_time::EX, arguments),
-        patch: |arguments, now| keys::ttls::patch(expire_time::EX, arguments, now);
+        needs: keys::ttls::expire_needs, patch: |arguments, now| keys::ttls::patch(expire_time::EX, arguments, now);
     "pexpire"      -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "pexpire", expire_time::PX, arguments),
-        patch: |arguments, now| keys::ttls::patch(expire_time::PX, arguments, now);
-    "expireat"     -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "expireat", expire_time::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "pexpireat", expire_time::PXAT, arguments);
+        needs: keys::ttls::expire_needs, patch: |arguments, now| keys::ttls::patch(expire_time::PX, arguments, now);
+    "expireat"     -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "expireat", expire_time::EXAT, arguments),
+        needs: keys::ttls::expire_needs;
+    "pexpireat"    -3 Write    First    Bytes   [] |context, arguments| keys::ttls::expire(context, "pexpireat", expire_time::PXAT, arguments),
+        needs: keys::ttls::expire_needs;
     "ttl"           2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::EX, arguments);
     "pttl"          2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::PX, arguments);
     "expiretime"    2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::EXAT, arguments);
     "pexpiretime"   2 Read     First    Header  [] |context, arguments| keys::ttls::ttl(context, expire_time::PXAT, arguments);
-    "persist"       2 Write    First    Bytes   [] keys::ttls::persist;
+    "persist"       2 Write    First    Header  [] keys::ttls::persist;
 
     "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::writes::hset(context, "hset", arguments),
         member: (1, MemberUse::Edit);

@@ -53,8 +53,17 @@ fn large_strings_are_not_read_from_the_disk() {
 
         let server = ServerProcess::start(dir.path(), &LISTEN);
         let mut wire = RespClient::connect(&server);
-        let pipelines = ["TYPE #", "EXISTS #", "TTL #", "STRLEN #", "OBJECT ENCODING #"]
-            .map(|command| for_each_key(command, "; "));
+        let reads = ["TYPE #", "EXISTS #", "TTL #", "STRLEN #", "OBJECT ENCODING #"];
+        let idle_writes = [
+            "SETNX # 1",
+            "SET # 1 NX",
+            "PERSIST #",
+            "EXPIRE # 60 XX",
+            "PEXPIRE # 60000 GT",
+            "EXPIREAT # 4000000000 XX",
+            "PEXPIREAT # 4000000000000 GT",
+        ];
+        let pipelines = reads.iter().chain(&idle_writes).map(|command| for_each_key(command, "; "));
         let others = [
             "SCAN 0 COUNT 100 TYPE list".to_owned(),
             "SCAN 0 COUNT 100 TYPE string".to_owned(),
@@ -65,7 +74,7 @@ fn large_strings_are_not_read_from_the_disk() {
             format!("SET small 1; {}", for_each_key("STRLEN #", "; ")),
         ];
 
-        for commands in pipelines.into_iter().chain(others) {
+        for commands in pipelines.chain(others) {
             let before = read_bytes(&server);
             succeed(&mut wire, &commands);
             let read = read_bytes(&server).saturating_sub(before);

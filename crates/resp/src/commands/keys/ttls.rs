@@ -1,6 +1,7 @@
 //! `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
+use kvstore_service::ReadRequirement;
 use kvstore_structures::KeyExpiry;
 use kvstore_types::{Edit, Expiry, Projection, Ttl};
 
@@ -36,6 +37,15 @@ pub(crate) fn expire(
         expire_time.apply(context, &key)?;
     }
     Ok(applies.into())
+}
+
+/// Returns how much of an entry to read before an `EXPIRE`. One with a condition may change nothing,
+/// so it reads the value only once it has to rewrite it.
+pub(crate) const fn expire_needs(arguments: &[Bytes]) -> ReadRequirement {
+    match arguments {
+        [_key, _time] => ReadRequirement::Bytes,
+        _ => ReadRequirement::Header,
+    }
 }
 
 pub(crate) fn ttl(

@@ -6,10 +6,12 @@
 //! earlier writes too, so the reads then only have to be validated. After a timeout or an overload,
 //! an earlier write may still commit, so the reads fail.
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use kvstore_storage::RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
 use kvstore_structures::{Caller, CheckedPages, ReadBarrier, ServiceError, TransactionView};
-use kvstore_types::{Consistency, Item, Key, Mutation, WriteBatch, limits::READ_KEYS_MAX};
+use kvstore_types::{
+    Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX,
+};
 
 use super::{
     TransactionGroup,
@@ -45,18 +47,15 @@ impl TransactionGroup {
         &mut self,
         batch: &WriteBatch,
     ) -> Result<Option<Box<TransactionView>>, ServiceError> {
-        let capabilities = self.scheduler.views.store.capabilities();
-        let declared = declared_reads(&self.transactions).into_iter().map(|(key, _)| key);
-        let checked = batch.items().iter().map(|item| &item.key);
-        let keys: HashSet<&Key> = declared.chain(checked).collect();
-        if keys.len() > READ_KEYS_MAX || !capabilities.common_snapshot {
+        let store = &*self.scheduler.views.store;
+        let (keys, value_count) = self.keys_to_validate(batch);
+        if keys.len() > READ_KEYS_MAX || !store.capabilities().common_snapshot {
             return Ok(None);
         }
 
         // The attempt has already made a linearizable read.
-        let consistency = self.scheduler.views.store.consistency_after(Consistency::Linearizable);
-        let keys: Vec<Key> = keys.into_iter().cloned().collect();
-        let result = self.scheduler.views.store.read_many(&keys, consistency).await;
+        let consistency = store.consistency_after(Consistency::Linearizable);
+        let result = store.read_values_and_headers(&keys, value_count, consistency).await;
         let read = match result.map_err(ServiceError::from) {
             Ok(read) => read,
             Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => {
@@ -70,6 +69,24 @@ impl TransactionGroup {
         view.mark_as_read_together();
         view.allow_undeclared_reads(ReadBarrier::Passed);
         Ok(Some(view))
+    }
+
+    /// Returns the declared and the checked keys, and the number of leading ones whose values another
+    /// attempt would need.
+    fn keys_to_validate(&self, batch: &WriteBatch) -> (Vec<Key>, usize) {
+        let checked = batch.items().iter().map(|item| (&item.key, Projection::Full));
+        // A declaration replaces the projection of a checked key.
+        let projections: HashMap<_, _> =
+            checked.chain(declared_reads(&self.transactions)).collect();
+
+        let keys_with = |wanted: Projection| {
+            let reads = projections.iter().filter(move |(_, projection)| **projection == wanted);
+            reads.map(|(key, _)| (*key).clone())
+        };
+        let mut keys = Vec::from_iter(keys_with(Projection::Full));
+        let value_count = keys.len();
+        keys.extend(keys_with(Projection::Header));
+        (keys, value_count)
     }
 
     pub(super) async fn rewrite_or_validate(
