@@ -1,10 +1,11 @@
 //! The planned copy of one key, and how its outcome is counted in the report.
 
-use kvstore_client::{ClientError, CollectionSummary};
+use kvstore_client::ClientError;
+use kvstore_structures::CollectionHead;
 use kvstore_transfer::NamedKey;
-use kvstore_types::{Entry, Key, MediaType};
+use kvstore_types::{CollectionKind, Entry, Key, MediaType};
 
-use crate::{frontend::UndoFrontend, report::UndoReport};
+use crate::{frontend::UndoFrontend, limits::PAGED_COPY_BYTES_MIN, report::UndoReport};
 
 /// A request for one key has failed for a reason that would affect the other keys too.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +35,21 @@ impl KeyCopy {
 
     /// Returns whether the entry is a collection whose elements are stored outside the entry.
     pub(crate) fn is_paged_collection(&self) -> bool {
-        CollectionSummary::of(self.content_type(), self.value())
-            .is_some_and(|summary| summary.is_paged)
+        self.paged_bytes().is_some()
+    }
+
+    /// Estimates the memory that copying the key can take.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        match self.paged_bytes() {
+            Some(bytes) => bytes.max(PAGED_COPY_BYTES_MIN),
+            None => self.entry.header.value_len,
+        }
+    }
+
+    /// Returns the size of the elements, if they are stored outside the entry.
+    fn paged_bytes(&self) -> Option<u64> {
+        let kind = CollectionKind::of(self.entry.media_type.as_ref())?;
+        CollectionHead::decode(kind, self.entry.value.as_ref()?).ok()?.paged_bytes()
     }
 
     pub(crate) fn count_as_copied(&self, report: &mut UndoReport) {

@@ -1,8 +1,6 @@
-//! Writes the planned copies of one page to the server. Each entry is written in one of three ways:
-//!
-//! - A paged collection, whose elements are stored outside its entry, takes several requests.
-//! - A small hash with field TTLs fits in its entry, but needs its own append requests.
-//! - All other entries are written in batches.
+//! Writes the planned copies of one page to the server. Most entries are written in batches. A
+//! paged collection, whose elements are stored outside its entry, and a hash with field TTLs need
+//! append requests.
 //!
 //! Without `--overwrite`, every write is conditional, so even a key that an application creates
 //! during the copy is kept.
@@ -34,42 +32,30 @@ pub(crate) struct PageWriter<'a> {
 impl PageWriter<'_> {
     pub(crate) async fn write(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
         let mut batch = BatchWriter::new(self.target, self.mode, self.frontend);
-        let mut small_hashes = Vec::new();
+        let mut collections = Vec::new();
         for copy in copies {
             if copy.destination_exists && !self.mode.overwrites {
                 copy.count_as_kept(self.report);
             } else if self.mode.is_dry_run {
                 copy.count_as_copied(self.report);
-            } else if copy.is_paged_collection() {
-                self.copy_paged_collection(copy).await?;
-            } else if uses_field_ttls(&copy.entry) {
-                small_hashes.push(copy);
+            } else if copy.is_paged_collection() || uses_field_ttls(&copy.entry) {
+                collections.push(copy);
             } else {
                 batch.add(copy, self.report).await?;
             }
         }
 
         batch.flush(self.report).await?;
-        self.copy_small_hashes(&small_hashes).await
+        self.copy_collections(&collections).await
     }
 
-    async fn copy_paged_collection(&mut self, copy: &KeyCopy) -> anyhow::Result<()> {
-        let result = if uses_field_ttls(&copy.entry) {
-            self.hash_copy(copy).run().await
-        } else {
-            let overwrites = self.mode.overwrites;
-            copy_collection(self.source, &copy.entry, self.target, &copy.to, overwrites).await
-        };
-        self.record_collection(copy, result)
-    }
-
-    /// Copies small hashes with field TTLs, which a batch cannot store. The appends of one round
-    /// are concurrent, so they share requests.
-    async fn copy_small_hashes(&mut self, mut remaining: &[&KeyCopy]) -> anyhow::Result<()> {
+    /// Copies the collections that a batch cannot store. The appends of one round are concurrent, so
+    /// they share requests and syncs.
+    async fn copy_collections(&mut self, mut remaining: &[&KeyCopy]) -> anyhow::Result<()> {
         while !remaining.is_empty() {
             let (round, rest) = remaining.split_at(self.round_length(remaining));
             remaining = rest;
-            let results = join_all(round.iter().map(|copy| self.hash_copy(copy).run())).await;
+            let results = join_all(round.iter().map(|copy| self.copy_with_appends(copy))).await;
 
             // Even after an error, the report must count the keys that were copied.
             let mut outcome = Ok(());
@@ -81,23 +67,24 @@ impl PageWriter<'_> {
         Ok(())
     }
 
-    /// Returns how many of these hashes to copy at once. They hold no more data than a batch.
-    fn round_length(&self, hashes: &[&KeyCopy]) -> usize {
+    /// Returns how many of these collections to copy at once. They hold no more data than a batch.
+    fn round_length(&self, copies: &[&KeyCopy]) -> usize {
         let mut bytes = 0;
-        let fitting = hashes.iter().take(self.target.write_window()).take_while(|copy| {
-            bytes += copy.value().len();
-            bytes <= IMPORT_BATCH_BYTES_MAX
+        let fitting = copies.iter().take(self.target.write_window()).take_while(|copy| {
+            bytes += copy.estimated_bytes();
+            bytes <= IMPORT_BATCH_BYTES_MAX as u64
         });
         fitting.count().max(1)
     }
 
-    const fn hash_copy<'c>(&'c self, copy: &'c KeyCopy) -> HashCopy<'c> {
-        HashCopy {
-            source: self.source,
-            head: &copy.entry,
-            client: self.target,
-            to: &copy.to,
-            overwrites: self.mode.overwrites,
+    async fn copy_with_appends(&self, copy: &KeyCopy) -> anyhow::Result<CollectionCopyOutcome> {
+        let KeyCopy { entry: head, to, .. } = copy;
+        let overwrites = self.mode.overwrites;
+
+        if uses_field_ttls(head) {
+            HashCopy { source: self.source, head, client: self.target, to, overwrites }.run().await
+        } else {
+            copy_collection(self.source, head, self.target, to, overwrites).await
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     monitoring::keys_and_clients::{cli, fields},
     support::{
         collections::{
-            PAGED_LENGTH, assert_all_intact, create_all, flags, http, succeed, with_workers,
+            PAGED_LENGTH, assert_all_intact, create_all, flags, http, metric, succeed, with_workers,
         },
         resp_client::RespClient,
         running::{ServerProcess, eventually},
@@ -291,10 +291,13 @@ fn undo_shows_only_its_keys_and_logs_what_it_overwrites() {
     succeed(&mut wire, "PUBLISH last 1; SET last 1");
     assert_eq!(subscriber.next(), "[pmessage * last 1]");
     let keys =
-        ["hash", "list", "set", "stream", "zset", "text"].map(|name| format!("pubsub:news:{name}"));
-    for key in keys.iter().map(String::as_str).chain(["last"]) {
-        assert_eq!(watcher.next(), format!("[pmessage __keyevent* __keyevent@0__:set {key}]"));
-    }
+        ["hash", "list", "set", "stream", "text", "zset"].map(|name| format!("pubsub:news:{name}"));
+    let event = |key: &str| format!("[pmessage __keyevent* __keyevent@0__:set {key}]");
+    // The collections are copied concurrently, so their events have no fixed order.
+    let mut events = keys.each_ref().map(|_| watcher.next());
+    events.sort();
+    assert_eq!(events, keys.map(|key| event(&key)));
+    assert_eq!(watcher.next(), event("last"));
     assert!(printed.contains("--overwrite replaces 6 existing keys"), "{printed}");
     assert_eq!(server.stop().matches("\"command\":\"undo\",\"replaced\":1,").count(), 6);
 }
@@ -352,4 +355,33 @@ fn batch_in_a_list_of_calls_has_its_own_audit_line() {
 
     cli(&server, &undo_from_audit_line(&server, &fixture, "batch"), 0);
     assert_eq!(contents(&server, "k/").len(), 100);
+}
+
+#[test]
+fn collections_that_need_appends_share_their_commits() {
+    const COUNT: u64 = 600;
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+
+    // A collection takes at least two appends. Small hashes share commits, and streams share syncs.
+    for (prefix, command, counter, limit) in [
+        ("h:", "HSETEX # EX 9000 FIELDS 1 f v", "kvstore_committer_batches_total", COUNT),
+        ("x:", "XGROUP CREATE # g 0 MKSTREAM", "kvstore_committer_groups_total", COUNT * 2),
+    ] {
+        let commands = (0..COUNT).map(|number| command.replace('#', &format!("{prefix}{number}")));
+        succeed(&mut wire, &Vec::from_iter(commands).join("; "));
+        let before = contents(&server, prefix);
+        let backup = fixture.path(&format!("backup-{prefix}"));
+        cli(&server, &format!("backup {backup}"), 0);
+        cli(&server, &format!("delete --prefix {prefix} --yes"), 0);
+
+        let count_before = metric(&server, counter);
+        let undo = format!("undo {backup} --prefix {prefix}");
+        assert_eq!(fields(&server, &undo, COUNTS), json!([COUNT, 0, 0]));
+
+        let count = metric(&server, counter) - count_before;
+        assert!(count < limit, "{counter} grew by {count} for {command}");
+        assert_eq!(contents(&server, prefix), before);
+    }
 }

@@ -52,7 +52,18 @@ impl Service {
         steps: usize,
         closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
+        self.transact_on_keys(caller, [key], steps, closure).await
+    }
+
+    /// Like [`Self::transact_on_key`], for a transaction that declares several keys.
+    pub(crate) async fn transact_on_keys<T: Send + 'static>(
+        &self,
+        caller: Arc<Caller>,
+        keys: impl IntoIterator<Item = Key>,
+        steps: usize,
+        closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, keys) };
         let Some(result) = self.scheduler.run(spec, SchedulingMode::Trial, closure).await? else {
             return Err(RejectionReason::Contention.into());
         };

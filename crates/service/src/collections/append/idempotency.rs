@@ -16,6 +16,12 @@ pub(super) enum Attempt {
     Retry { length: u64 },
 }
 
+/// Returns the key of the record for an append to `key`. A key cannot contain NUL, so the
+/// combination of the two names is unambiguous.
+pub(super) fn record_key(key: &Key, idempotency_key: &str) -> Key {
+    idempotency_record_key(&format!("{}\0{idempotency_key}", key.as_str()))
+}
+
 /// Reads the record of an append to `key`. A record holds the hash of a request, followed by the
 /// length of the collection after that request. Fails if the idempotency key was used for a
 /// different request.
@@ -25,9 +31,7 @@ pub(super) fn identify_attempt(
     idempotency_key: &str,
     request_hash: &[u8],
 ) -> Result<Attempt, ViewError> {
-    // The record's name combines the collection's key and the idempotency key. A key cannot
-    // contain NUL, so the combination is unambiguous.
-    let record_key = idempotency_record_key(&format!("{}\0{idempotency_key}", key.as_str()));
+    let record_key = record_key(key, idempotency_key);
     let Some(stored) = view.read_validated_part(&record_key)? else {
         return Ok(Attempt::First { record_key });
     };

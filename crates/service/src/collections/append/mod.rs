@@ -19,7 +19,7 @@ use serde_json::value::RawValue;
 
 use self::{
     elements::{ListEnd, add_element, decode_elements, invalid, split_elements},
-    idempotency::{Attempt, identify_attempt, write_record},
+    idempotency::{Attempt, identify_attempt, record_key, write_record},
     request::{AppendElements, AppendExtras, AppendOutcome},
     staging::AppendStage,
 };
@@ -73,6 +73,19 @@ impl From<AppendElements> for AppendStep {
 }
 
 impl AppendStep {
+    /// Returns the keys to declare for an append to `key`. A transaction that reads an undeclared key
+    /// may need a thread and a commit of its own, so an import of many small collections needs this.
+    fn keys(&self, key: &Key) -> Vec<Key> {
+        let mut keys = vec![key.clone()];
+        if let Some((name, _)) = &self.idempotency {
+            keys.push(record_key(key, name));
+        }
+        if let Some(AppendStage::Build(id) | AppendStage::Commit(id)) = &self.extras.stage {
+            keys.push(staged_head_key(key, id));
+        }
+        keys
+    }
+
     /// Appends the elements, unless the idempotency key shows that this request has been applied.
     fn run(&self, view: &mut TransactionView, key: &Key) -> Result<AppendOutcome, ViewError> {
         // An attached element was sent as raw bytes and can be as large as a request body. The
@@ -169,8 +182,10 @@ impl AppendStep {
         }
 
         if let Some(AppendStage::Commit(id)) = &self.extras.stage {
+            // An audited write needs a commit of its own, and a new key has nothing to log.
+            let is_replaced = view.contains(&key, Permission::Write)?;
             staging::commit(view, &key, self.kind, id)?;
-            if let Some(audit) = &self.audit {
+            if is_replaced && let Some(audit) = &self.audit {
                 view.audit_on_commit(audit.clone());
             }
         } else if self.replace {

@@ -186,7 +186,8 @@ impl Service {
 
         let store = Arc::clone(&self.store);
         let was_follower = self.is_follower();
-        self.transact_on_key(caller, key.clone(), steps, move |view| {
+        let keys = request.step().keys(&key);
+        self.transact_on_keys(caller, keys, steps, move |view| {
             if store.is_follower() && !was_follower {
                 return Ok(None);
             }

@@ -118,6 +118,11 @@ impl CollectionHead {
         self.body.len()
     }
 
+    /// Returns the total size of the elements of a paged collection, or `None` if it is inline.
+    pub fn paged_bytes(&self) -> Option<u64> {
+        self.paged().map(|paged| paged.bytes)
+    }
+
     pub const fn uses_field_ttls(&self) -> bool {
         !matches!(self.reminder, ReminderState::Unused)
     }
