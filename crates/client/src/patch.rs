@@ -3,8 +3,11 @@
 use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key};
 
 use crate::{
-    Client, ClientError, Entry, entry::ResponseEntry, put::with_conditions,
-    response::AcceptedStatus, send::RetrySafety,
+    Client, ClientError, Entry,
+    entry::ResponseEntry,
+    put::with_conditions,
+    response::{AcceptedStatus, BufferedResponse},
+    send::RetrySafety,
 };
 
 /// Options for [`Client::patch`].
@@ -40,24 +43,48 @@ impl Client {
         expiry: Expiry,
         options: &PatchOptions,
     ) -> Result<PatchResponse, ClientError> {
+        let response = self.send_patch(key, patch_body(edit, expiry), options, None).await?;
+        let ResponseEntry(entry) = response.json()?;
+        Ok(PatchResponse { entry, created: response.status == 201, replayed: response.replayed() })
+    }
+
+    /// Changes only the expiry of an entry. Unlike [`Self::patch`], it does not receive the value.
+    ///
+    /// # Errors
+    /// See [`Self::patch`].
+    pub async fn set_expiry(
+        &self,
+        key: &Key,
+        expiry: Expiry,
+        options: &PatchOptions,
+    ) -> Result<(), ClientError> {
+        let body = patch_body(&Edit::Keep, expiry);
+        self.send_patch(key, body, options, Some("return=minimal")).await?;
+        Ok(())
+    }
+
+    async fn send_patch(
+        &self,
+        key: &Key,
+        body: String,
+        options: &PatchOptions,
+        preference: Option<&str>,
+    ) -> Result<BufferedResponse, ClientError> {
         let url = self.address.key(key, &[]);
-        let body = patch_body(edit, expiry);
 
         let idempotency = options.idempotency.as_ref();
         let response = self
             .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
-                let request = self
-                    .http
-                    .patch(&url)
-                    .header("content-type", "application/json")
-                    .body(body.clone());
-                with_conditions(request, options.condition, idempotency)
+                let mut request = self.http.patch(&url).header("content-type", "application/json");
+                if let Some(preference) = preference {
+                    request = request.header("prefer", preference);
+                }
+                with_conditions(request.body(body.clone()), options.condition, idempotency)
             })
             .await?;
 
         response.check_key(key)?;
-        let ResponseEntry(entry) = response.json()?;
-        Ok(PatchResponse { entry, created: response.status == 201, replayed: response.replayed() })
+        Ok(response)
     }
 }
 

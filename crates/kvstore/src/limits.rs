@@ -35,5 +35,3 @@ pub(crate) const NEW_NODE_SAME_LAG_MAX: Duration = Duration::from_hours(1);
 /// The maximum number of kept keys that `kvstore undo` names in its text output. A kept key is one
 /// that was not copied because it already exists on the server.
 pub(crate) const UNDO_KEPT_KEYS_SHOWN_MAX: usize = 20;
-/// The number of requests that `kvstore expire --prefix` has in flight.
-pub(crate) const EXPIRE_REQUESTS_MAX: usize = 32;

@@ -78,7 +78,7 @@ impl ExpireCommand {
 
     async fn expire_prefix(&self, ttl: Expiry) -> anyhow::Result<Exit> {
         let argument = self.prefix.as_deref().unwrap_or_default();
-        let client = self.request.server.client()?;
+        let client = self.request.server.client()?.for_bulk_writes();
         let prefix = self.request.syntax.text(argument)?;
         ensure!(
             !prefix.is_empty(),

@@ -1,13 +1,12 @@
 //! Changes the TTL of all keys with a prefix, for `kvstore expire --prefix`.
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use kvstore_client::{Client, ClientError, Entry, PageQuery, Pages, PatchOptions};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
-use kvstore_types::{Condition, Edit, Expiry};
+use kvstore_types::{Condition, Expiry, IdempotencyKey};
 
 use crate::{
     client_args::hints::explain,
-    limits::EXPIRE_REQUESTS_MAX,
     terminal::progress::{ProgressMode, TerminalProgress},
 };
 
@@ -40,8 +39,8 @@ impl PrefixExpiry<'_> {
         Ok(total)
     }
 
-    /// Changes the TTL of the selected keys. Each key gets its own request, because a batch would
-    /// fail as a whole whenever one of its keys is deleted.
+    /// Changes the TTL of the selected keys. Each key gets its own write, because a batch would fail
+    /// as a whole whenever one of its keys is deleted. The client combines the writes into lists.
     pub(super) async fn change_all(&self, total: u64) -> anyhow::Result<ExpireTotals> {
         let mut pages = self.list_keys();
         let mut totals = ExpireTotals::default();
@@ -52,11 +51,14 @@ impl PrefixExpiry<'_> {
         );
 
         while let Some(page) = pages.next_page().await.map_err(explain)? {
-            let selected = page.iter().filter(|entry| self.selects(entry));
-            let requests = selected.map(|entry| self.change_one(entry));
+            let mut selected = page.iter().filter(|entry| self.selects(entry));
+            let mut writes = FuturesUnordered::new();
 
-            let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
-            while let Some(result) = results.next().await {
+            loop {
+                let free_slots = self.client.write_window().saturating_sub(writes.len());
+                writes.extend(selected.by_ref().take(free_slots).map(|it| self.change_one(it)));
+
+                let Some(result) = writes.next().await else { break };
                 totals.count(result)?;
                 progress.update(totals.progress());
             }
@@ -70,10 +72,10 @@ impl PrefixExpiry<'_> {
         // Another client may have set a TTL since the key was listed, and `--if-no-ttl` must not
         // replace that TTL.
         let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
-        let options = PatchOptions { condition, idempotency: None };
+        // The text is always a valid key.
+        let idempotency = IdempotencyKey::new(&format!("{:032x}", rand::random::<u128>())).ok();
 
-        self.client.patch(&entry.key, &Edit::Keep, self.ttl, &options).await?;
-        Ok(())
+        self.client.set_expiry(&entry.key, self.ttl, &PatchOptions { condition, idempotency }).await
     }
 
     fn list_keys(&self) -> Pages {

@@ -319,3 +319,17 @@ fn placeholder_of_a_large_collection_links_to_its_elements() {
     succeed(&mut wire, r#"RPUSH b:short 1; SET b:text {"tree":1}"#);
     assert!(!server.http_get("/kv-store/v1/kv/?prefix=b:").contains("elements_url"));
 }
+
+#[test]
+fn ttls_of_a_prefix_change_in_lists_of_calls_if_the_server_accepts_them() {
+    for (option, uses_lists) in [(&[][..], true), (&["--disable-calls"], false)] {
+        let (server, _dir) = start(option);
+        RespClient::connect(&server).fill((0..2_000).map(|number| format!("k:{number}")));
+
+        assert_eq!(fields(&server, "expire -y --prefix k: 1h", "/changed"), json!([2_000]));
+        assert_eq!(fields(&server, "usage", "/keys_without_ttl"), json!([0]));
+        let lists = server.metric(r#"kvstore_requests_total{operation="calls",status="200"}"#);
+        // The first list is empty, and only tests whether lists are accepted.
+        assert_eq!(lists.is_some_and(|count| count > 1.0), uses_lists);
+    }
+}
