@@ -36,7 +36,8 @@ export class KvStore {
     options = check(options, STORE);
     const { connect, defer, combineGets, CombinedCalls } = new.target[RUNTIME] ?? FETCH_RUNTIME;
     // A program's own `fetch` may add the credentials of whoever calls it, so its calls must not share a request.
-    const order = (options.combineGets ?? (combineGets && !options.fetch)) ? new SendOrder(defer) : undefined;
+    const combines = options.combineGets ?? (combineGets && !options.fetch);
+    const order = combines ? new SendOrder((send) => defer(send, this.#transport.isIdle)) : undefined;
     const runtime = options.fetch ? { order } : { order, connect, CombinedCalls };
     this.#transport = new Transport(url ?? "http://127.0.0.1:8000", options, runtime);
 

@@ -1,6 +1,6 @@
 /**
- * Calls that can share a request wait until the end of the event loop iteration. While any of them waits, later calls wait with them, so
- * that they cannot overtake it.
+ * Calls that can share a request wait for each other, at most until the end of the event loop iteration. While any of them waits, later
+ * calls wait with them, so that they cannot overtake it.
  */
 
 export class SendOrder {

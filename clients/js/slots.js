@@ -20,6 +20,11 @@ export class Slots {
   /** @type {Turn | undefined} */
   #last;
 
+  /** @returns {boolean} */
+  get areAllFree() {
+    return this.#running.size === 0;
+  }
+
   /**
    * @param {number} end
    * @returns {Turn}

@@ -48,6 +48,11 @@ export class Transport {
     return (this.#base ??= baseOf(this.#url));
   }
 
+  /** @returns {boolean} Whether no request is running, apart from watches and urgent requests. */
+  get isIdle() {
+    return this.#slots.areAllFree;
+  }
+
   /**
    * The answer to a request, or null where the problem is its `absent`. Transient errors are retried until the time is up; a write has
    * an idempotency key, so that a retry gets the first answer. If the route's `idempotency` is "ignored" or "refused", the write is retried

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { getEventListeners, once } from "node:events";
 import { createServer } from "node:net";
 import { after, before, describe, test } from "node:test";
@@ -39,6 +40,18 @@ describe("the entry points", () => {
     const canceled = assert.rejects(kv.get("none", { signal: controller.signal }), { name: "AbortError" });
     controller.abort();
     assert.deepEqual(await Promise.all([kv.get("none"), canceled]), [null, undefined]);
+  });
+
+  test("an idle client sends a get at once, and a busy one combines the gets of separate callbacks", async () => {
+    const paths = [];
+    const record = ({ request }) => paths.push(request.path.replace("/kv-store/v1/", ""));
+    const later = (key) => new Promise((resolve) => setImmediate(() => resolve(kv.get(key))));
+
+    subscribe("http.client.request.created", record);
+    await Promise.all(["a", "b", "c"].map(later));
+    await Promise.all([kv.get("a"), Promise.resolve().then(() => kv.get("b"))]);
+    unsubscribe("http.client.request.created", record);
+    assert.deepEqual(paths, ["kv/a/", "read/?snapshot=false", "read/?snapshot=false"]);
   });
 
   test("a custom fetch replaces node:http", async () => {
