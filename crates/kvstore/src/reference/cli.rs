@@ -1,6 +1,8 @@
 //! Generates `commands.md` and `settings.md` from the clap definitions and the doc comments of the
 //! exit codes.
 
+use std::{collections::BTreeMap, iter::once};
+
 use clap::{Arg, Args, Command, CommandFactory};
 
 use super::{
@@ -10,6 +12,12 @@ use super::{
     table,
 };
 use crate::{client_args::server::ServerArgs, commands::Cli, settings::ServerSettings};
+
+/// An option is described only once if at least this many commands share its description.
+const COMMON_OPTION_USES_MIN: usize = 5;
+
+/// The cells of one option in a table.
+type OptionRow = [String; 2];
 
 const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
     This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
@@ -36,8 +44,8 @@ const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
  ```text\n\
  memory_mb\t1024\tflag --memory-mb\n\
  ```\n\n\
- - The settings file is TOML. It accepts the same values as the flags, as well as TOML \
- numbers and arrays. Names may contain dashes instead of underscores.\n\
+ - The settings file is TOML, and `--data-dir` is `data_dir` or `data-dir` there. It accepts \
+ the same values as the flags, as well as TOML numbers and arrays, but it cannot set `config`.\n\
  - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, \
  `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or `KVSTORE_DATABASE_URL` is an error, because \
  ignoring it could disable authentication or serve the wrong store.\n\
@@ -57,11 +65,16 @@ fn commands_page_is_up_to_date() {
 
     page += "## Connection options\n\nAll commands that connect to a server accept these \
         options.\n\n";
-    page += &options_table(arguments_of::<ServerArgs>().iter());
+    page += &options_table(arguments_of::<ServerArgs>().iter().map(option_row));
     page += &format!("### Retries\n\n{RETRIES}");
 
-    for command in built(Cli::command()).get_subcommands() {
-        page += &command_section(command, "##");
+    let cli = built(Cli::command());
+    let common = common_options(&cli);
+    page += "## Common options\n\nEach command lists which of these options it accepts.\n\n";
+    page += &options_table(common.iter().cloned());
+
+    for command in cli.get_subcommands() {
+        page += &command_section(command, "##", &common);
     }
 
     assert_page("commands.md", &page);
@@ -85,10 +98,8 @@ fn settings_page_is_up_to_date() {
             .iter()
             .filter(|setting| setting.get_help_heading() == Some(heading))
             .map(setting_row);
-        page += &format!(
-            "## {heading}\n\n{}",
-            table(["Flag", "Variable", "Name in file", "Default", "Description"], rows)
-        );
+        let titles = ["Flag", "Variable", "Default", "Description"];
+        page += &format!("## {heading}\n\n{}", table(titles, rows));
     }
 
     assert_page("settings.md", &page);
@@ -109,8 +120,25 @@ fn arguments_of<T: Args>() -> Vec<Arg> {
     visible_arguments(&built(T::augment_args(Command::new("arguments")))).cloned().collect()
 }
 
+/// Returns the options that many commands describe in the same words, except for the connection
+/// options and the settings.
+fn common_options(cli: &Command) -> Vec<OptionRow> {
+    let shared = [arguments_of::<ServerArgs>(), arguments_of::<ServerSettings>()].concat();
+    let commands =
+        cli.get_subcommands().flat_map(|group| once(group).chain(group.get_subcommands()));
+
+    let mut uses = BTreeMap::<OptionRow, usize>::new();
+    for option in commands.flat_map(visible_arguments) {
+        if !contains_argument(&shared, option) {
+            *uses.entry(option_row(option)).or_default() += 1;
+        }
+    }
+    uses.retain(|_, count| *count >= COMMON_OPTION_USES_MIN);
+    uses.into_keys().collect()
+}
+
 /// Renders a command and its subcommands. Shared options are replaced with a link.
-fn command_section(command: &Command, heading_level: &str) -> String {
+fn command_section(command: &Command, heading_level: &str, common: &[OptionRow]) -> String {
     let name = command.get_bin_name().unwrap();
     let about = command
         .get_long_about()
@@ -134,13 +162,19 @@ fn command_section(command: &Command, heading_level: &str) -> String {
             notes.push(format!("Accepts the {link}."));
         }
     }
+    let (described, own): (Vec<_>, Vec<_>) =
+        options.into_iter().partition(|option| common.contains(&option_row(option)));
+    if !described.is_empty() {
+        let flags = described.iter().map(|option| format!("--{}", option.get_long().unwrap()));
+        notes.push(format!("[Common options](#common-options): {}.", code_list(flags)));
+    }
     notes.extend(exit_codes_note(command));
 
     if !notes.is_empty() {
         section += &format!("{}\n\n", notes.join(" "));
     }
-    section += &options_table(options.into_iter());
-    section.extend(command.get_subcommands().map(|subcommand| command_section(subcommand, "###")));
+    section += &options_table(own.into_iter().map(option_row));
+    section.extend(command.get_subcommands().map(|nested| command_section(nested, "###", common)));
     section
 }
 
@@ -160,29 +194,29 @@ fn exit_codes_note(command: &Command) -> Option<String> {
     Some(format!("[Exit codes](#exit-codes): {}.", codes.join(", ")))
 }
 
-fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
-    let rows = options.map(|option| {
-        let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
-        let ArgumentHelp { mut description, default } =
-            ArgumentHelp::new(option, option.get_help());
-        if let Some(variable) = option.get_env() {
-            description += &format!(" Variable: `{}`.", variable.display());
-        }
-        [format!("`{short}{option}`"), default, description]
-    });
-    table(["Option", "Default", "Description"], rows)
+fn options_table(rows: impl Iterator<Item = OptionRow>) -> String {
+    table(["Option", "Description"], rows)
 }
 
-fn setting_row(setting: &Arg) -> [String; 5] {
+fn option_row(option: &Arg) -> OptionRow {
+    let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
+    let ArgumentHelp { mut description, default } = ArgumentHelp::new(option, option.get_help());
+    if !default.is_empty() {
+        description += &format!(" Default: {default}.");
+    }
+    if let Some(variable) = option.get_env() {
+        description += &format!(" Variable: `{}`.", variable.display());
+    }
+    [format!("`{short}{option}`"), description]
+}
+
+fn setting_row(setting: &Arg) -> [String; 4] {
     let ArgumentHelp { description, default } =
         ArgumentHelp::new(setting, setting.get_long_help().or(setting.get_help()));
-    let flag = format!("`--{}`", setting.get_long().unwrap());
+    let flag = setting.get_long().unwrap();
+    // The introduction says that the settings file uses the names of the flags.
+    assert_eq!(setting.get_id().as_str(), flag.replace('-', "_"));
+
     let variable = code_list(setting.get_env().map(|name| name.display()));
-    // A settings file cannot include another one.
-    let name_in_file = if setting.get_id() == "config" {
-        String::new()
-    } else {
-        format!("`{}`", setting.get_id())
-    };
-    [flag, variable, name_in_file, default, description]
+    [format!("`--{flag}`"), variable, default, description]
 }

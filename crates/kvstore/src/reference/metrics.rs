@@ -50,8 +50,7 @@ fn metrics_page_is_up_to_date() {
             .iter()
             .filter(|(name, _)| section_of(name) == *title)
             .map(|(name, metric)| metric_row(name, metric));
-        page +=
-            &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
+        page += &format!("## {title}\n\n{}", table(["Metric", "Type", "Description"], rows));
     }
 
     assert_page("metrics.md", &page);
@@ -70,9 +69,12 @@ fn section_of(name: &str) -> &'static str {
     title
 }
 
-fn metric_row(name: &str, metric: &DocumentedMetric) -> [String; 4] {
-    let Some((metric_type, description)) = metric.type_and_description.clone() else {
+fn metric_row(name: &str, metric: &DocumentedMetric) -> [String; 3] {
+    let Some((metric_type, mut description)) = metric.type_and_description.clone() else {
         panic!("{name} has no description");
     };
-    [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
+    if !metric.labels.is_empty() {
+        description += &format!(" Labels: {}.", code_list(&metric.labels));
+    }
+    [format!("`{name}`"), metric_type.to_owned(), description]
 }

@@ -4,14 +4,17 @@ use yaml_serde::Value;
 
 use super::{
     document::{description, fields, items, referenced_name, text},
+    parameters::CommonParameters,
     schemas::type_of,
-    syntax::{join, label, link, paragraphs, table},
+    syntax::{join, link, paragraphs},
 };
-use crate::openapi::extra_parameters::EXTENSION;
 
 /// The error statuses that the page lists once, instead of under each endpoint.
 pub(super) const COMMON_ERRORS: [&str; 11] =
     ["400", "401", "403", "408", "413", "415", "421", "429", "431", "500", "503"];
+
+/// The end of the summary of an endpoint that differs from another only in the place of its key.
+const VARIANT_SUFFIX: &str = " (key in the query string)";
 
 pub(super) struct Endpoint<'a> {
     pub(super) method: String,
@@ -42,7 +45,12 @@ impl<'a> Endpoint<'a> {
         [format!("`{} {}`", self.method, self.path), link(text(&self.operation["summary"]))]
     }
 
-    pub(super) fn section(&self, document: &Value) -> String {
+    /// Returns the operation, unless the page describes it as a variant of another one.
+    pub(super) fn described_operation(&self) -> Option<&'a Value> {
+        (!text(&self.operation["summary"]).ends_with(VARIANT_SUFFIX)).then_some(self.operation)
+    }
+
+    pub(super) fn section(&self, document: &Value, common: &CommonParameters) -> String {
         let operation = self.operation;
         // In OpenAPI, an empty security requirement makes authentication optional.
         let is_public = items(&operation["security"]).any(|scheme| fields(scheme).count() == 0);
@@ -50,7 +58,7 @@ impl<'a> Endpoint<'a> {
         let summary = text(&operation["summary"]);
         let heading = format!("### {summary}\n\n`{} {}`{access}", self.method, self.path);
 
-        if let Some(original) = summary.strip_suffix(" (key in the query string)") {
+        if let Some(original) = summary.strip_suffix(VARIANT_SUFFIX) {
             return format!(
                 "{heading}\n\nThis is the same as {}, but `key` is a query parameter.",
                 link(original)
@@ -60,25 +68,11 @@ impl<'a> Endpoint<'a> {
         paragraphs([
             heading,
             text(&operation["description"]).to_owned(),
-            parameter_table(operation),
+            common.describe(operation),
             operation.get("requestBody").map(request_body).unwrap_or_default(),
             responses(document, &operation["responses"]),
         ])
     }
-}
-
-fn parameter_table(operation: &Value) -> String {
-    let parameters = items(&operation["parameters"]).chain(items(&operation[EXTENSION]));
-    let rows = parameters.map(|parameter| {
-        [
-            label(text(&parameter["name"]), parameter["required"] == true),
-            text(&parameter["in"]).to_owned(),
-            type_of(&parameter["schema"]),
-            description(parameter),
-        ]
-    });
-
-    table(&["Parameter", "In", "Type", "Description"], rows)
 }
 
 fn request_body(body: &Value) -> String {
@@ -89,15 +83,21 @@ fn request_body(body: &Value) -> String {
     }
 }
 
-/// Returns a table of an operation's own responses, followed by its less common errors.
+/// Returns a list of an operation's own responses, followed by its less common errors.
 fn responses(document: &Value, responses: &Value) -> String {
     let inline = fields(responses).filter(|(_, response)| referenced_name(response).is_none());
-    let rows = inline
-        .map(|(status, response)| [status.to_owned(), description(response), content(response)]);
+    let list = join(inline.map(|(status, response)| response_item(status, response)), "\n");
     let errors = uncommon_errors(document, responses);
 
-    let table = table(&["Status", "Meaning", "Body"], rows);
-    if errors.is_empty() { table } else { format!("{table}\n\n**Errors:** {}.", errors.join(", ")) }
+    if errors.is_empty() { list } else { format!("{list}\n- **Errors:** {}.", errors.join(", ")) }
+}
+
+fn response_item(status: &str, response: &Value) -> String {
+    let meaning = description(response).trim_end_matches('.').replace('\n', " ");
+    match content(response).as_str() {
+        "" => format!("- **{status}:** {meaning}."),
+        body => format!("- **{status}** ({body}): {meaning}."),
+    }
 }
 
 /// Returns the status and type of each problem whose status is not in `COMMON_ERRORS`.

@@ -7,6 +7,7 @@
 mod document;
 mod endpoint;
 mod examples;
+mod parameters;
 mod schemas;
 mod syntax;
 
@@ -17,23 +18,26 @@ use self::{
     document::{description, fields, text},
     endpoint::{COMMON_ERRORS, Endpoint, endpoints},
     examples::OPERATION_MARKER,
-    schemas::schema_section,
-    syntax::{join, paragraphs, table},
+    parameters::CommonParameters,
+    schemas::schema_sections,
+    syntax::{join, table},
 };
 
 /// Returns the template with its `@` lines expanded.
 pub(super) fn render(document: &Value, template: &str) -> String {
     let endpoints = endpoints(document);
     let components = &document["components"];
+    let common = CommonParameters::of(endpoints.iter().filter_map(Endpoint::described_operation));
 
     let lines = template.lines().map(|line| match line {
         "@index" => index_table(&endpoints, template),
         "@conventions" => conventions(document),
         "@common-errors" => format!("{}.", COMMON_ERRORS.join(", ")),
+        "@common-parameters" => common.table(),
         "@headers" => header_table(&components["headers"]),
-        "@schemas" => paragraphs(fields(&components["schemas"]).map(schema_section)),
+        "@schemas" => schema_sections(&components["schemas"]),
         _ => match endpoint_at(&endpoints, line) {
-            Some(endpoint) => endpoint.section(document),
+            Some(endpoint) => endpoint.section(document, &common),
             None => line.to_owned(),
         },
     });

@@ -7,20 +7,42 @@ use super::{
     syntax::{join, label, link, paragraphs, table},
 };
 
-pub(super) fn schema_section((name, schema): (&str, &Value)) -> String {
-    let forms = std::iter::once(schema).chain(items(&schema["oneOf"]));
-    let tables = paragraphs(forms.map(field_table));
-    let details =
-        if tables.is_empty() { format!("**Type:** {}.", type_of(schema)) } else { tables };
-    paragraphs([format!("### {name}"), text(&schema["description"]).to_owned(), details])
+/// Each schema on the left repeats many fields of the one on the right, which describes them.
+const SIMILAR_SCHEMAS: [(&str, &str); 2] = [("ListedEntry", "Entry"), ("BatchItem", "PutBody")];
+const TITLES: [&str; 3] = ["Field", "Type", "Description"];
+
+pub(super) fn schema_sections(schemas: &Value) -> String {
+    paragraphs(fields(schemas).map(|(name, schema)| {
+        let details = match SIMILAR_SCHEMAS.iter().find(|(similar, _)| *similar == name) {
+            Some((_, original)) => differences(schema, original, &schemas[*original]),
+            None => details(schema),
+        };
+        paragraphs([format!("### {name}"), text(&schema["description"]).to_owned(), details])
+    }))
 }
 
-fn field_table(schema: &Value) -> String {
-    let rows = fields(&schema["properties"]).map(|(name, field)| {
+fn details(schema: &Value) -> String {
+    let forms = std::iter::once(schema).chain(items(&schema["oneOf"]));
+    let tables = paragraphs(forms.map(|form| table(&TITLES, field_rows(form))));
+    if tables.is_empty() { format!("**Type:** {}.", type_of(schema)) } else { tables }
+}
+
+/// Names the fields that `original` has too, and describes the others.
+fn differences(schema: &Value, original_name: &str, original: &Value) -> String {
+    let original_rows = Vec::from_iter(field_rows(original));
+    let (shared, own): (Vec<_>, Vec<_>) =
+        field_rows(schema).partition(|row| original_rows.contains(row));
+
+    let names = join(shared.into_iter().map(|[name, ..]| name), ", ");
+    let note = format!("**Fields as in {}:** {names}.", link(original_name));
+    paragraphs([note, table(&TITLES, own)])
+}
+
+fn field_rows(schema: &Value) -> impl Iterator<Item = [String; 3]> {
+    fields(&schema["properties"]).map(|(name, field)| {
         let is_required = items(&schema["required"]).any(|required| text(required) == name);
         [label(name, is_required), type_of(field), description(field)]
-    });
-    table(&["Field", "Type", "Description"], rows)
+    })
 }
 
 /// Describes a schema in a few words, including its limits and its default.
