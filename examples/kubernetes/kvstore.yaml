@@ -94,7 +94,7 @@ spec:
             optional: true
       containers:
         - name: kvstore
-          image: kvstore:0.2.0
+          image: kvstore:0.3.0
           args: [serve]
           ports:
             - name: api

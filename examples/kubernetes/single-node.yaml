@@ -69,7 +69,7 @@ spec:
       initContainers:
         # This restores onto an empty volume, fails on a stale volume, and otherwise does nothing.
         - name: restore
-          image: kvstore:0.2.0
+          image: kvstore:0.3.0
           args: [restore, "$(KVSTORE_ARCHIVE)", --if-new, --keep-tokens]
           envFrom: &settings
             - configMapRef: { name: kvstore-single }
@@ -87,7 +87,7 @@ spec:
               mountPath: /var/lib/kvstore
       containers:
         - name: kvstore
-          image: kvstore:0.2.0
+          image: kvstore:0.3.0
           args: [serve]
           ports:
             - name: api

@@ -10,7 +10,7 @@ from .limiter import AsyncLimiter, Hit, Limiter
 from .values import Change, Entry, Page
 from .watch import AsyncWatch, Watch
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 __all__ = [
     "Access",
     "AsyncKvStore",
