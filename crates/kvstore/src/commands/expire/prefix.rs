@@ -6,8 +6,12 @@ use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::{Condition, Expiry, IdempotencyKey};
 
 use crate::{
-    client_args::hints::explain,
-    terminal::progress::{ProgressMode, TerminalProgress},
+    client_args::hints::{explain, explain_write},
+    error::RequestError,
+    terminal::{
+        output::counted,
+        progress::{ProgressMode, TerminalProgress},
+    },
 };
 
 const NOT_FOUND: u16 = 404;
@@ -42,7 +46,6 @@ impl PrefixExpiry<'_> {
     /// Changes the TTL of the selected keys. Each key gets its own write, because a batch would fail
     /// as a whole whenever one of its keys is deleted. The client combines the writes into lists.
     pub(super) async fn change_all(&self, total: u64) -> anyhow::Result<ExpireTotals> {
-        let mut pages = self.list_keys();
         let mut totals = ExpireTotals::default();
         let mut progress = TerminalProgress::start(
             ProgressMode::Auto,
@@ -50,22 +53,40 @@ impl PrefixExpiry<'_> {
             ProgressTotal::Items(total),
         );
 
-        while let Some(page) = pages.next_page().await.map_err(explain)? {
-            let mut selected = page.iter().filter(|entry| self.selects(entry));
-            let mut writes = FuturesUnordered::new();
-
-            loop {
-                let free_slots = self.client.write_window().saturating_sub(writes.len());
-                writes.extend(selected.by_ref().take(free_slots).map(|it| self.change_one(it)));
-
-                let Some(result) = writes.next().await else { break };
-                totals.count(result)?;
-                progress.update(totals.progress());
-            }
+        if let Err(error) = self.change_pages(&mut totals, &mut progress).await {
+            let keys = counted(totals.changed, "key", "keys");
+            let message = format!("{error:#}; the command has changed the TTL of {keys}");
+            return Err(RequestError::with_message(&error, message));
         }
 
         progress.end(totals.progress());
         Ok(totals)
+    }
+
+    async fn change_pages(
+        &self,
+        totals: &mut ExpireTotals,
+        progress: &mut TerminalProgress,
+    ) -> anyhow::Result<()> {
+        let mut pages = self.list_keys();
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            let mut selected = page.iter().filter(|entry| self.selects(entry));
+            let mut writes = FuturesUnordered::new();
+            let mut outcome = Ok(());
+
+            loop {
+                // After an error, the running writes still finish, so that they are counted.
+                let window = if outcome.is_ok() { self.client.write_window() } else { 0 };
+                let free_slots = window.saturating_sub(writes.len());
+                writes.extend(selected.by_ref().take(free_slots).map(|it| self.change_one(it)));
+
+                let Some(result) = writes.next().await else { break };
+                outcome = outcome.and(totals.count(result));
+                progress.update(totals.progress());
+            }
+            outcome?;
+        }
+        Ok(())
     }
 
     async fn change_one(&self, entry: &Entry) -> Result<(), ClientError> {
@@ -100,7 +121,7 @@ impl ExpireTotals {
             // The key was deleted or expired after it was listed.
             Some(NOT_FOUND) => {}
             Some(PRECONDITION_FAILED) => self.skipped += 1,
-            _ => return Err(explain(error)),
+            _ => return Err(explain_write(error)),
         }
         Ok(())
     }

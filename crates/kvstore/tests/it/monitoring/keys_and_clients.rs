@@ -333,3 +333,23 @@ fn ttls_of_a_prefix_change_in_lists_of_calls_if_the_server_accepts_them() {
         assert_eq!(lists.is_some_and(|count| count > 1.0), uses_lists);
     }
 }
+
+#[test]
+fn failed_change_of_a_prefix_reports_how_many_ttls_it_has_changed() {
+    for option in [&[][..], &["--disable-calls"]] {
+        let (server, _dir) = start(&[option, &["--token", ROOT]].concat());
+        let mut wire = RespClient::connect(&server);
+        succeed(&mut wire, &format!("AUTH {ROOT}"));
+        wire.fill((0..300).map(|number| format!("k:{number}")));
+        let create = format!("token create part --grant read --grant write=k:1 --token {ROOT}");
+        let created = cli(&server, &create, 0);
+        let token = created.lines().next().unwrap();
+
+        let printed = cli(&server, &format!("expire -y --prefix k: 1h --token {token}"), 2);
+
+        let unchanged = fields(&server, &format!("usage --token {ROOT}"), "/keys_without_ttl");
+        let changed = 300 - unchanged[0].as_u64().unwrap();
+        assert!(printed.contains("lacks the write permission"), "{printed}");
+        assert!(printed.contains(&format!("has changed the TTL of {changed} key")), "{printed}");
+    }
+}
