@@ -63,7 +63,8 @@ pub(crate) struct RedisHeaders {
 #[into_params(parameter_in = Header)]
 pub(crate) struct IdempotencyHeader {
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for at least ten minutes, and for up to 24 hours.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours. The key consists of
+    /// visible ASCII characters.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -287,7 +288,8 @@ pub(crate) struct WriteHeaders {
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for at least ten minutes, and for up to 24 hours.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours. The key consists of
+    /// visible ASCII characters.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -311,7 +313,8 @@ pub(crate) struct PreferHeader {
 #[into_params(parameter_in = Header)]
 pub(crate) struct BatchHeaders {
     /// Makes the request safe to retry, because the server applies only one request with this key.
-    /// It remembers the key for at least ten minutes, and for up to 24 hours.
+    /// It remembers the key for at least ten minutes, and for up to 24 hours. The key consists of
+    /// visible ASCII characters.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,

@@ -74,7 +74,7 @@ impl From<AppendElements> for AppendStep {
 
 impl AppendStep {
     /// Returns the keys to declare for an append to `key`. A transaction that reads an undeclared key
-    /// may need a thread and a commit of its own, so an import of many small collections needs this.
+    /// may need a thread and a separate commit, which would slow down an import of small collections.
     fn keys(&self, key: &Key) -> Vec<Key> {
         let mut keys = vec![key.clone()];
         if let Some((name, _)) = &self.idempotency {
@@ -182,7 +182,7 @@ impl AppendStep {
         }
 
         if let Some(AppendStage::Commit(id)) = &self.extras.stage {
-            // An audited write needs a commit of its own, and a new key has nothing to log.
+            // An audited write needs a separate commit, and a new key has nothing to log.
             let is_replaced = view.contains(&key, Permission::Write)?;
             staging::commit(view, &key, self.kind, id)?;
             if is_replaced && let Some(audit) = &self.audit {
