@@ -91,7 +91,7 @@ pub enum IdempotencyChange {
     Evicted { key: IdempotencyKey, stamp: Timestamp },
 }
 
-/// The place in which a store keeps published messages.
+/// How a store keeps published messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageStorage {
     /// A message leaves its key empty, so it is neither written to the tables nor deleted later.
