@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     collections::metric,
-    resp_client::{RespClient, encode, script, split_command, start},
+    resp_client::{LISTEN, RespClient, encode, split_command},
     running::{ServerProcess, eventually, kvstore},
 };
 
@@ -45,14 +45,18 @@ pub(crate) fn statuses(backlog: Vec<TcpStream>) -> Vec<Option<u16>> {
     backlog.into_iter().map(read).collect()
 }
 
+fn start_with_faults(dir: &TempDir, arguments: &[&str]) -> (ServerProcess, Faults) {
+    let faults = Faults::new(dir.path(), "node");
+    let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+    command.arg(dir.path().join("data")).args(arguments);
+    command.envs(faults.environment().expect("the fault library"));
+    (ServerProcess::start_command(command), faults)
+}
+
 #[test]
 fn planned_stop_rejects_the_writes_that_still_wait() {
     let dir = TempDir::new().expect("a directory");
-    let faults = Faults::new(dir.path(), "node");
-    let data = dir.path().join("data");
-    let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
-    command.arg(&data).envs(faults.environment().expect("the fault library"));
-    let mut server = ServerProcess::start_command(command);
+    let (mut server, faults) = start_with_faults(&dir, &[]);
 
     faults.break_disk("stall");
     let backlog = start_backlog(&server, 6);
@@ -62,22 +66,26 @@ fn planned_stop_rejects_the_writes_that_still_wait() {
     faults.heal_disk();
     server.wait();
 
-    let server = ServerProcess::start(&data, &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let rejected = assert_rejected_writes_are_missing(&server, &statuses);
     assert!(rejected >= 5, "at most one write has reached the disk: {statuses:?}");
 }
 
-/// The script runs for longer than the drain, and holds the lock of its key.
+/// The first write holds the lock of its key for as long as its sync stalls. The waits end after
+/// three quarters of the drain, which is before any of them would time out.
 #[test]
 fn planned_stop_rejects_the_writes_that_wait_for_a_lock() {
-    let (server, _dir) = start(&["--drain-ms", "2000"]);
+    let dir = TempDir::new().expect("a directory");
+    let (server, faults) =
+        start_with_faults(&dir, &[&LISTEN[..], &["--drain-ms", "6000"]].concat());
     let mut holder = RespClient::connect(&server);
-    let endless = script("redis.call('SET', KEYS[1], 1) while true do end", &["key"]);
-    holder.send(&encode(&[endless])).expect("an open connection");
     let mut observer = RespClient::connect(&server);
-    eventually("the script runs", || observer.query("CLIENT LIST").contains("cmd=eval"));
 
-    let waiting = ["SET key 2", "INCR key", "RPUSH key job"].map(|command| {
+    faults.break_disk("stall");
+    holder.send(&encode(&[split_command("INCR key")])).expect("an open connection");
+    eventually("the holder commits", || queued_writes(&server) == 1);
+
+    let waiting = ["SET key 2", "DECR key", "RPUSH key job"].map(|command| {
         let mut wire = RespClient::connect(&server);
         wire.send(&encode(&[split_command(command)])).expect("an open connection");
         wire
@@ -85,7 +93,7 @@ fn planned_stop_rejects_the_writes_that_wait_for_a_lock() {
     // A connection that the server has not accepted yet is missing from the list.
     eventually("the writes wait", || {
         let clients = observer.query("CLIENT LIST");
-        ["cmd=set", "cmd=incr", "cmd=rpush"].iter().all(|command| clients.contains(command))
+        ["cmd=set", "cmd=decr", "cmd=rpush"].iter().all(|command| clients.contains(command))
     });
     server.signal(Signal::TERM);
 
