@@ -114,10 +114,20 @@ impl JsonReplies {
     // The encoder's buffer must stay out of the stack frames of the recursive `write_value`.
     #[inline(never)]
     fn write_string(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if !self.uses_base64 {
-            return self.write_text(bytes);
+        if self.uses_base64 {
+            return self.write_base64(bytes);
+        }
+        if let Ok(text) = str::from_utf8(bytes) {
+            return Ok(serde_json::to_writer(self, text)?);
         }
 
+        // A pop has removed the only copy of these bytes, so they must arrive unchanged.
+        self.write_all(b"{\"base64\":")?;
+        self.write_base64(bytes)?;
+        self.write_all(b"}")
+    }
+
+    fn write_base64(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write_all(b"\"")?;
         let mut encoder = EncoderWriter::new(self, &STANDARD);
         encoder.write_all(bytes)?;

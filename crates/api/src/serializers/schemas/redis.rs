@@ -34,7 +34,8 @@ pub(crate) struct RedisCommands(Vec<RedisCommand>);
 /// The reply to one command, which has either `result` or `error`.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RedisReply {
-    /// A string, an integer, null or an array, as in RESP2.
+    /// A string, an integer, null or an array, as in RESP2. Without `Upstash-Encoding`, a string that
+    /// is not valid UTF-8 is an object such as `{"base64": "/wA="}`.
     #[schema(required = false)]
     result: serde_json::Value,
     /// The Redis error, which starts with a code such as `WRONGTYPE`.

@@ -285,3 +285,18 @@ fn command_line_prints_a_reply_as_lines_or_json() {
         assert_eq!(expect_exit(&output, code), expected, "{line}");
     }
 }
+
+#[test]
+fn binary_result_arrives_unchanged_without_the_encoding_header() {
+    let (server, _dir) = start(&[]);
+    let client = RestClient(&server, None);
+    let binary = json!({"base64": "/wA="});
+    client.post("", json!(["RPUSH", "jobs", binary, binary, "é\u{0}", binary]));
+
+    assert_eq!(
+        client.post("", json!(["LPOP", "jobs"])),
+        format!("200 {}", json!({"result": binary}))
+    );
+    let replies = client.post("/pipeline", json!([["LPOP", "jobs", 3]]));
+    assert_eq!(replies, format!("200 {}", json!([{"result": [binary, "é\u{0}", binary]}])));
+}
