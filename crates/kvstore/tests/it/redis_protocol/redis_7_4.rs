@@ -282,11 +282,11 @@ fn info_counts_hashes_with_field_ttls_and_expired_fields() {
 }
 
 #[test]
-fn idle_time_is_refused_because_reads_are_not_recorded() {
+fn idle_time_is_null_because_reads_are_not_recorded() {
     let (server, _storage) = Backend::Embedded.start(&LISTEN);
     let replies =
         RespClient::connect(&server).query("OBJECT IDLETIME k; SET k 1; OBJECT IDLETIME k");
-    assert_starts_with(&replies, "nil; +OK; -ERR idle time is not tracked");
+    assert_eq!(replies, "nil; +OK; nil");
 }
 
 fn changes_of_field_ttls_are_keyspace_events(backend: Backend) {

@@ -20,16 +20,10 @@ pub(crate) const OBJECT: Subcommands = Subcommands {
     arities: &[("encoding", 3), ("freq", 3), ("idletime", 3), ("refcount", 3)],
 };
 
-/// Redis replies this with the policy `noeviction`, which kvstore reports.
+/// Redis replies this with each of the policies that kvstore reports.
 const NO_FREQUENCY: CommandError = CommandError::text(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that \
      when switching between policies at runtime LRU and LFU data will take some time to adjust.",
-);
-
-/// The time since the last write could make a program delete keys that are still being read.
-const NO_IDLE_TIME: CommandError = CommandError::text(
-    "ERR idle time is not tracked, because kvstore does not record reads; to remove unused keys, \
-     give them a TTL and renew it with GETEX or EXPIRE",
 );
 
 pub(crate) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -41,7 +35,8 @@ pub(crate) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             Ok(kind.map_or(Reply::Null, |kind| Reply::bulk(encoding(kind))))
         }
         ("freq", [name]) => if_exists(context, name, Err(NO_FREQUENCY)),
-        ("idletime", [name]) => if_exists(context, name, Err(NO_IDLE_TIME)),
+        // The time since the last write could make a program delete keys that are still being read.
+        ("idletime", [name]) => if_exists(context, name, Ok(Reply::Null)),
         ("refcount", [name]) => if_exists(context, name, Ok(Reply::Integer(1))),
         _ => OBJECT.other(subcommand, arguments.len()),
     }
