@@ -26,7 +26,7 @@ const METHODS: [Method; 6] =
     [Method::GET, Method::HEAD, Method::PUT, Method::PATCH, Method::POST, Method::DELETE];
 
 /// The request headers that a page of an allowed origin may send.
-const REQUEST_HEADERS: [&str; 20] = [
+const REQUEST_HEADERS: [&str; 21] = [
     "authorization",
     "content-type",
     "accept",
@@ -36,6 +36,7 @@ const REQUEST_HEADERS: [&str; 20] = [
     "if-unmodified-since",
     "if-range",
     "idempotency-key",
+    "kv-import",
     "kv-undo",
     "last-event-id",
     "prefer",

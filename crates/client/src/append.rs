@@ -91,7 +91,7 @@ impl Client {
         let idempotency = options.idempotency.as_ref();
         let response = self
             .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
-                with_conditions(body.add_to(self.http.post(&url)), None, idempotency)
+                with_conditions(body.add_to(self.post_values(&url)), None, idempotency)
             })
             .await?;
 

@@ -151,7 +151,7 @@ impl Client {
         let url = self.address.batch();
         let response = self
             .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
-                let mut request = self.http.post(&url).header("prefer", "return=minimal");
+                let mut request = self.post_values(&url).header("prefer", "return=minimal");
                 if is_undo {
                     request = request.header("kv-undo", "true");
                 }

@@ -12,7 +12,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use rustls::ClientConfig;
 
 use crate::{
-    AddressError, ClientError,
+    AddressError, ClientError, ImportOrigin,
     address::ServerAddress,
     limits::{CLIENT_CONNECT_MS_MAX, CLIENT_IDLE_MS_MAX},
     proxy::HttpsProxy,
@@ -37,6 +37,7 @@ pub struct Client {
     pub(crate) is_url_confirmed: Arc<AtomicBool>,
     /// The queue for small writes, if this is a client for bulk writes.
     pub(crate) write_queue: Option<Arc<Mutex<WriteQueue>>>,
+    pub(crate) import_origin: Option<ImportOrigin>,
 }
 
 /// Connection options for a [`Client`].
@@ -166,6 +167,7 @@ impl Client {
             has_responded: Arc::default(),
             is_url_confirmed: Arc::default(),
             write_queue: None,
+            import_origin: None,
         })
     }
 

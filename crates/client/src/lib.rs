@@ -21,6 +21,7 @@ mod error;
 mod get;
 mod health;
 mod import_line;
+mod import_origin;
 mod limits;
 mod link;
 mod members;
@@ -61,6 +62,7 @@ pub use entry::{Entry, RawEntry};
 pub use error::{ClientError, Problem, ValidationError, WriteOutcome};
 pub use health::{Health, Readiness};
 pub use import_line::{ImportLine, ImportLineError, Lines};
+pub use import_origin::ImportOrigin;
 pub use kvstore_types::{
     self as types, CollectionKind, Condition, Edit, Expiry, GroupRecord, IdempotencyKey,
     IdempotencyKeyError, Key, KeyError, MediaType, MediaTypeError, Revision, Timestamp, Ttl,

@@ -40,12 +40,13 @@ pub use administration::usage::{KeyUsage, UsagePage, UsageTotals};
 pub use admission::backup_limiter::BackupTransfer;
 pub use admission::cache::prefixes::check_cache_prefix;
 pub use admission::uploads::Upload;
+pub use admission::writer_markers::KeyWriters;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{
     AppendElements, AppendExtras, AppendOutcome, AppendStage, ElementsOutcome, ElementsPage,
     ElementsQuery, reclaimed_fields,
 };
-pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome};
+pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome, WriteSource};
 pub use entries::delete_range::DeletedRange;
 pub use entries::delete_value::{DeleteOutcome, DeleteValue};
 pub use entries::flush_steps::FlushStart;

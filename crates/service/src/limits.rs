@@ -220,3 +220,6 @@ pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 64;
 pub(crate) const ELEMENT_INDEX_BYTES: u64 = 96;
 /// The estimated size of the record that the store keeps for an idempotency key.
 pub(crate) const IDEMPOTENCY_RECORD_BYTES: u64 = 256;
+
+/// While database 0 has keys of an unknown origin, a write checks at most this often whether they are gone.
+pub(crate) const UNMARKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);

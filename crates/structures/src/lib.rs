@@ -113,6 +113,7 @@ pub use view::{
     current::KeyUsage,
     deletion_audit::DeletionAudit,
     guesses::{EarlierReads, GuessedRun, Verification},
+    listings::DeletedPage,
     page_cache::{
         committed_pages::{CheckedPages, CommittedPages},
         shared_pages::SharedPages,

@@ -52,6 +52,16 @@ impl Default for Expiry {
 }
 
 impl Edit {
+    /// Returns whether the edit leaves every value unchanged, as an empty merge patch does.
+    #[must_use]
+    pub fn keeps_value(&self) -> bool {
+        match self {
+            Self::Keep => true,
+            Self::Merge(patch) => patch.chars().filter(|c| !c.is_whitespace()).eq("{}".chars()),
+            Self::Increment(_) | Self::IncrementFor { .. } => false,
+        }
+    }
+
     /// Returns the amount to add, or `None` if this is not an increment.
     #[must_use]
     pub const fn increment(&self) -> Option<i64> {

@@ -1,6 +1,7 @@
-//! Parses the `Content-Type`, `Idempotency-Key` and `Prefer` request headers.
+//! Parses the `Content-Type`, `Idempotency-Key`, `Prefer`, `KV-Import` and `KV-Undo` request headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use kvstore_service::WriteSource;
 use kvstore_types::{IdempotencyKey, MediaType};
 
 use crate::problem::{ApiProblem, ProblemKind, sentence};
@@ -28,6 +29,25 @@ impl BodyType {
     /// `suffix`.
     pub(crate) fn ends_with(&self, suffix: &str) -> bool {
         matches!(self, Self::Other(media_type) if essence_of(media_type.as_str()).ends_with(suffix))
+    }
+}
+
+/// Returns where the values of a batch or an append come from.
+///
+/// # Errors
+/// Fails if `KV-Import` has an unknown value.
+pub(crate) fn write_source(headers: &HeaderMap) -> Result<WriteSource, ApiProblem> {
+    if headers.get("kv-undo").is_some_and(|value| value == "true") {
+        return Ok(WriteSource::Undo);
+    }
+
+    match headers.get("kv-import").map(HeaderValue::as_bytes) {
+        None => Ok(WriteSource::Application),
+        Some(b"file") => Ok(WriteSource::Import),
+        Some(b"redis") => Ok(WriteSource::RedisImport),
+        Some(_) => {
+            Err(ApiProblem::new(ProblemKind::BadRequest, "KV-Import must be file or redis."))
+        }
     }
 }
 

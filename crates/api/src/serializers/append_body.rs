@@ -77,6 +77,7 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
 
     let stage = read_stage(stage, commit, errors);
     let extras = AppendExtras {
+        is_from_redis: false,
         name: redis_name.and_then(|raw| read_redis_name(raw, key, ROOT, errors)),
         attached: None,
         stage,

@@ -17,7 +17,7 @@ const METHODS: [Method; 6] =
     [Method::GET, Method::HEAD, Method::PUT, Method::PATCH, Method::POST, Method::DELETE];
 
 /// The headers that a call may set. All others describe the connection or the sender.
-const CALL_HEADERS: [&str; 13] = [
+const CALL_HEADERS: [&str; 14] = [
     "accept",
     "content-type",
     "idempotency-key",
@@ -26,6 +26,7 @@ const CALL_HEADERS: [&str; 13] = [
     "if-none-match",
     "if-range",
     "if-unmodified-since",
+    "kv-import",
     "kv-undo",
     "prefer",
     "range",

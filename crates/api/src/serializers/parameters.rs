@@ -333,6 +333,15 @@ pub(crate) struct BatchHeaders {
     undo: Option<String>,
 }
 
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(crate) struct ImportHeader {
+    /// An import sends `file` or `redis`. Its keys are not published as messages, and those from Redis
+    /// do not protect database 0 from a flush.
+    #[param(rename = "KV-Import", pattern = "^(file|redis)$", required = false, nullable = false)]
+    import: Option<String>,
+}
+
 /// The path parameter of a static file.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]

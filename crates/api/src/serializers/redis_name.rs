@@ -27,15 +27,16 @@ pub(super) fn read_redis_name(
     name
 }
 
-/// Checks the number of entries that a request writes. Each original name is stored in a hidden
-/// entry, which the caller must include in the count.
+/// Checks the number of entries that a request writes. The caller must include the hidden
+/// ones, which store an original name or keep a key under `pubsub:` from being published.
 pub(crate) fn check_entry_count(entries: usize) -> Result<(), ApiProblem> {
     if entries <= BATCH_ITEMS_MAX {
         return Ok(());
     }
 
     let detail = format!(
-        "A request can have {BATCH_ITEMS_MAX} items, and each redis_name counts as another item."
+        "A request can have {BATCH_ITEMS_MAX} items. Each redis_name counts as another item, and \
+         so can a key under pubsub: that is not published."
     );
     Err(ApiProblem::new(ProblemKind::TooLarge, detail))
 }

@@ -3,7 +3,7 @@
 use axum_core::{body::Body, extract::Request};
 use bytes::Bytes;
 use http::StatusCode;
-use kvstore_service::AppendOutcome;
+use kvstore_service::{AppendOutcome, WriteSource};
 use kvstore_types::{CollectionKind, Key, RequestHash};
 
 use super::write_response::with_key_header;
@@ -12,7 +12,11 @@ use crate::serializers::{parameters, schemas};
 use crate::{
     operation::ELEMENTS,
     problem::{ApiProblem, ProblemKind, ValidationErrors},
-    request::{attachment, conditions, headers::idempotency_key, key},
+    request::{
+        attachment, conditions,
+        headers::{idempotency_key, write_source},
+        key,
+    },
     response::{Response, headers},
     serializers::{
         append_body::{ParsedAppendBody, parse_append},
@@ -35,7 +39,7 @@ use crate::{
     post,
     path = "/kv-store/v1/elements/{key}/",
     tag = "values",
-    params(parameters::CollectionKeyInPath, parameters::IdempotencyHeader),
+    params(parameters::CollectionKeyInPath, parameters::IdempotencyHeader, parameters::ImportHeader),
     request_body(content = schemas::AppendBody, description = "Up to 10,000 elements", examples(
         ("a_job" = (summary = "Add two elements to the end of a list", value = json!({ "type": "list", "elements": ["resize 17", "resize 18"] }))),
         ("scores" = (summary = "Replace the key with a sorted set that expires in one hour", value = json!({
@@ -68,11 +72,13 @@ async fn append(
     // Like a batch, an append does not support `If-` headers.
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
+    let source = write_source(&parts.headers)?;
 
     // An attachment is one element that follows the JSON document as raw bytes.
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let ParsedAppendBody { mut append, count } = parse_append(&received.bytes, key)?;
     let kind = append.kind;
+    append.extras.is_from_redis = source == WriteSource::RedisImport;
     append.idempotency = idempotency_key.map(|request_key| {
         (request_key, request_hash(key, &received.bytes, attachment.as_deref()))
     });

@@ -11,7 +11,7 @@ use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
         attachment, conditions,
-        headers::{idempotency_key, prefers_minimal},
+        headers::{idempotency_key, prefers_minimal, write_source},
         query::Query,
     },
     response::{Response, headers},
@@ -36,7 +36,7 @@ use crate::{
     post,
     path = "/kv-store/v1/kv/batch/",
     tag = "values",
-    params(parameters::BatchHeaders),
+    params(parameters::BatchHeaders, parameters::ImportHeader),
     request_body(content = schemas::BatchBody, description = "1 to 10,000 items with distinct keys", examples(
         ("a_batch" = (summary = "Store two values, one with a TTL of one hour", value = json!({ "items": [
             { "key": "fruit/apple", "value": "red" }, { "key": "fruit/lemon", "value": "yellow", "ttl": 3600 },
@@ -72,6 +72,7 @@ pub(crate) async fn batch(
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
+    let source = write_source(&parts.headers)?;
 
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let (batch, names) = parse_batch(
@@ -80,22 +81,15 @@ pub(crate) async fn batch(
         idempotency_key,
         api.session.limits().value_bytes_max,
     )?;
-    let is_undo = parts.headers.get("kv-undo").is_some_and(|value| value == "true");
     api.set_body_key(batch.items().first().map(|item| &item.key));
 
-    // Each original Redis name of a shortened key is stored in a hidden entry.
-    let mut entry_count = batch.items().len() + names.len();
-    if is_undo {
-        // The service may add a marker that keeps an undo from publishing Pub/Sub messages.
-        entry_count += 1;
-    }
-    check_entry_count(entry_count)?;
+    check_entry_count(batch.items().len() + names.len() + source.silencing_items(&batch).len())?;
 
     let name_bytes: usize = names.iter().map(|name| name.name().len()).sum();
     let bytes = batch.weight() + name_bytes;
     let reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
 
-    match api.session.batch(batch, BatchExtras { names, is_undo }).await? {
+    match api.session.batch(batch, BatchExtras { names, source }).await? {
         BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
             let expires = items.iter().any(has_expiry);

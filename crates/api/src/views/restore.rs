@@ -2,6 +2,7 @@
 
 use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
+use kvstore_service::Channel;
 use kvstore_types::{FailedCondition, RestoreOutcome};
 
 #[cfg(test)]
@@ -52,8 +53,8 @@ pub(crate) async fn restore(
     api.set_body_key(batch.items().first().map(|item| &item.key));
 
     let count = batch.items().len();
-    // Each original Redis name of a shortened key is stored in a hidden entry.
-    check_entry_count(count + names.len())?;
+    let notes = batch.items().iter().filter_map(|item| Channel::from_key(&item.key)).count();
+    check_entry_count(count + names.len() + notes)?;
     let name_bytes: usize = names.iter().map(|name| name.name().len()).sum();
     let _reservation = received.into_batch_reservation(count, batch.weight() + name_bytes).await?;
 

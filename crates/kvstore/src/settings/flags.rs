@@ -241,8 +241,9 @@ pub(crate) struct ServerSettings {
     /// Reject the Redis commands that would flush database 0
     ///
     /// Database 0 contains the keys of the REST API, and most frameworks clear their cache with
-    /// `FLUSHDB`. By default, only the Redis port rejects such a flush. With `true`, Redis commands
-    /// over HTTP are covered too, and with `false`, neither is. Use the same value on all nodes.
+    /// `FLUSHDB`. By default, the Redis port rejects such a flush unless only Redis clients have written
+    /// to that database. With `true`, it is always rejected, also over HTTP, and with `false`, it never
+    /// is. Use the same value on all nodes.
     #[arg(long, env = "KVSTORE_REDIS_PROTECT_DB0", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), help_heading = ACCESS)]
     pub(crate) redis_protect_db0: Option<bool>,
 

@@ -86,7 +86,7 @@ use crate::{
 };
 
 pub(crate) use self::{
-    keys::flush::{DB0_PROTECTED, flush_audit, flushed_databases, is_protected},
+    keys::flush::{Protection, flush_audit, flushed_databases},
     server::info::KeyCounts,
     streams::read_options::{ReadCommand, StreamRead},
 };

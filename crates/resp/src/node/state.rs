@@ -39,7 +39,7 @@ use crate::node::{
 #[derive(Debug, Clone, Copy)]
 pub struct RespSettings {
     /// Whether to reject the commands that would flush database 0. By default, only the Redis port
-    /// rejects them.
+    /// rejects them, and only if the REST API may have written there.
     pub protects_db0: Option<bool>,
     /// The connection limit that `INFO` reports.
     pub connections_max: usize,

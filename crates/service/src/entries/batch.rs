@@ -8,15 +8,52 @@ use kvstore_types::{
     PatchError, Revision, Value, WriteBatch,
 };
 
-use crate::{Session, limits::AUDITED_DELETES_MIN, scheduler::writes::BatchWriteOutcome};
+use crate::{
+    Session,
+    admission::writer_markers::{stored_keys, stores_value},
+    limits::AUDITED_DELETES_MIN,
+    scheduler::writes::BatchWriteOutcome,
+};
 
 /// The parts of a batch request that only imports and `kvstore undo` use.
 #[derive(Debug, Default)]
 pub struct BatchExtras {
     /// The original names of shortened keys that the batch stores.
     pub names: Vec<LongName>,
-    /// An undo publishes no messages, and logs the keys that it replaces.
-    pub is_undo: bool,
+    pub source: WriteSource,
+}
+
+/// Where the values of a REST request come from. Only those of an application are new, so no others
+/// are published as messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum WriteSource {
+    #[default]
+    Application,
+    /// An undo, which also logs the keys that it replaces.
+    Undo,
+    Import,
+    /// An import from Redis, whose keys count as those of a Redis client.
+    RedisImport,
+}
+
+impl WriteSource {
+    /// Returns whether an item publishes its value, if its key is under `pubsub:`.
+    fn publishes(self, item: &Item) -> bool {
+        self == Self::Application && stores_value(item)
+    }
+
+    /// Returns the hidden items that keep the batch's other keys from being published.
+    #[must_use]
+    pub fn silencing_items(self, batch: &WriteBatch) -> Vec<Item> {
+        let written = batch
+            .items()
+            .iter()
+            .filter(|item| !matches!(item.mutation, Mutation::Delete | Mutation::Check));
+        messages::silencing_items(
+            written.clone().filter(|item| !self.publishes(item)).map(|item| &item.key),
+            written.filter(|item| self.publishes(item)).map(|item| &item.key),
+        )
+    }
 }
 
 /// The outcome of a batch.
@@ -54,7 +91,7 @@ pub enum BatchItemOutcome {
 
 impl Session<'_> {
     /// Applies a batch atomically. The batch must have space for one more item for each name, and
-    /// for another one if it is an undo.
+    /// for its [`WriteSource::silencing_items`].
     ///
     /// # Errors
     /// Fails if a value exceeds the limit, the idempotency key was used for a different request, or
@@ -66,13 +103,19 @@ impl Session<'_> {
     ) -> Result<BatchOutcome, ServiceError> {
         self.check_batch(&batch, &extras)?;
 
-        let requested_count = batch.items().len();
-        let hidden = self.hidden_items(&batch, &extras);
-        if !hidden.is_empty() {
-            batch = with_items_appended(&batch, &hidden)?;
+        if extras.source != WriteSource::RedisImport {
+            self.record_rest_write(stored_keys(&batch)).await?;
         }
 
-        let audit = extras.is_undo.then(|| DeletionAudit::of_undo(self.caller, self.client));
+        let requested_count = batch.items().len();
+        if !extras.names.is_empty() {
+            let records: Vec<_> = extras.names.iter().map(LongName::to_item).collect();
+            batch = with_items_appended(&batch, &records)?;
+        }
+        let batch = self.silenced(batch, extras.source)?;
+
+        let is_undo = extras.source == WriteSource::Undo;
+        let audit = is_undo.then(|| DeletionAudit::of_undo(self.caller, self.client));
         let mut outcome = self.write_checked(batch, audit).await?;
 
         // The client must not see the outcomes of the hidden items.
@@ -126,27 +169,30 @@ impl Session<'_> {
         for (index, item) in batch.items().iter().enumerate() {
             self.check_item(index, item)?;
 
-            let stores_value = !matches!(item.mutation, Mutation::Delete | Mutation::Check);
-            if stores_value && !extras.is_undo {
+            if extras.source.publishes(item) {
                 self.check_channel(&item.key)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the items that the service adds to a batch. These are the records of the original
-    /// names, and for an undo a marker that keeps its keys under `pubsub:` from being published.
-    fn hidden_items(&self, batch: &WriteBatch, extras: &BatchExtras) -> Vec<Item> {
-        let mut hidden: Vec<_> = extras.names.iter().map(LongName::to_item).collect();
-
-        if extras.is_undo
-            && self.has_change_feed()
-            && let Some(marker) =
-                batch.items().iter().find_map(|item| messages::silence_item_for(&item.key))
-        {
-            hidden.push(marker);
+    /// Makes sure that a batch publishes no value that was stored before.
+    pub(super) fn silenced(
+        &self,
+        batch: WriteBatch,
+        source: WriteSource,
+    ) -> Result<WriteBatch, ServiceError> {
+        let notes = source.silencing_items(&batch);
+        if notes.is_empty() || !self.has_change_feed() {
+            return Ok(batch);
         }
-        hidden
+
+        // A retry must have the same hash, even if the change feed has been turned on or off.
+        let silenced = with_items_appended(&batch, &notes)?;
+        Ok(match batch.idempotency() {
+            Some((_, hash)) => silenced.for_request(*hash),
+            None => silenced,
+        })
     }
 
     /// Logs a commit as a bulk delete if it has deleted many keys, and then for the request's own

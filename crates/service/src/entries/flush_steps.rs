@@ -15,12 +15,12 @@ use kvstore_structures::{
     read_page_from,
 };
 use kvstore_types::{
-    Entry, FailedCondition, Header, Key, Page, Projection, RangeQuery, Revision, Timestamp,
-    WriteBatch,
+    Entry, FailedCondition, Header, Key, KeyRange, Page, Projection, RangeQuery, Revision,
+    Timestamp, WriteBatch,
 };
 
 use crate::{
-    DeletedRange, Session,
+    DeletedRange, KeyWriters, Session,
     scheduler::{
         spec::{ReadRequirement, TransactionSpec},
         transaction::SchedulingMode,
@@ -58,6 +58,26 @@ impl Session<'_> {
         let revision = self.store.latest_revision().await?;
         let revision = self.store.capabilities().revision_boundary.then_some(revision);
         Ok(FlushStart { revision, time: self.store_clock() })
+    }
+
+    /// Returns who has written the keys of database 0.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn key_writers(&self) -> Result<KeyWriters, ServiceError> {
+        Ok(KeyWriters::read_from(&*self.store).await?)
+    }
+
+    /// Records that a flush of database 0 has ended. Unless the caller is restricted to some keys, no
+    /// key of an unknown origin is left.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn record_flush_of_database_0(&self) -> Result<(), ServiceError> {
+        if self.caller.check_range(Permission::Write, &KeyRange::all()).is_ok() {
+            self.scheduler.state.writers.mark_flushed(&*self.store).await?;
+        }
+        Ok(())
     }
 
     /// Lists one page, including the keys that only a wrong clock may be hiding.

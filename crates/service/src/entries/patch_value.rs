@@ -9,7 +9,10 @@ use kvstore_types::{
     Patch, PatchError, RequestHash, WriteBatch,
 };
 
-use crate::{Session, entries::put_value::StoredItem, scheduler::writes::BatchWriteOutcome};
+use crate::{
+    Session, WriteSource, admission::writer_markers::stored_keys, entries::put_value::StoredItem,
+    scheduler::writes::BatchWriteOutcome,
+};
 
 /// A request to patch one key.
 #[derive(Debug, Clone)]
@@ -57,7 +60,9 @@ impl Session<'_> {
         let value_bytes_max = self.limits().value_bytes_max;
         let mutation = Mutation::Patch(Patch { edit, expiry, value_bytes_max });
         let item = Item { key: key.clone(), mutation, condition };
-        let batch = Arc::new(single_item_batch(item, idempotency));
+        let batch = single_item_batch(item, idempotency);
+        self.record_rest_write(stored_keys(&batch)).await?;
+        let batch = Arc::new(self.silenced(batch, WriteSource::Application)?);
 
         match self.write_request(&batch, self.caller.space_class(&batch)).await? {
             BatchWriteOutcome::Applied(mut applied) => {
@@ -78,7 +83,9 @@ impl Session<'_> {
     /// Checks the caller's permissions for a patch.
     fn check_patch(&self, key: &Key, edit: &Edit) -> Result<(), ServiceError> {
         self.caller.check_key(Permission::Write, key)?;
-        self.check_channel(key)?;
+        if !edit.keeps_value() {
+            self.check_channel(key)?;
+        }
         if edit.increment().is_some() {
             // The result of an increment reveals the stored value.
             self.caller.check_key(Permission::Read, key)?;

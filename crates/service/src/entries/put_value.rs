@@ -45,6 +45,7 @@ impl Session<'_> {
     /// or the store fails.
     pub async fn put_value(&self, put: PutValue) -> Result<PutOutcome, ServiceError> {
         self.check_put(&put)?;
+        self.record_rest_write(std::iter::once(&put.key)).await?;
 
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };

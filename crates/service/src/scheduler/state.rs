@@ -19,7 +19,10 @@ use super::{
     returning_clients::ReturningClients, threads::ThreadPools, transaction::BoxedTransaction,
     watched_keys::WatchedKeys,
 };
-use crate::{admission::cache::CacheGate, limits::PLAIN_WRITE_WAIT_MS_MAX};
+use crate::{
+    admission::{cache::CacheGate, writer_markers::WriterMarkers},
+    limits::PLAIN_WRITE_WAIT_MS_MAX,
+};
 
 #[derive(Default)]
 pub(crate) struct TransactionState {
@@ -29,6 +32,7 @@ pub(crate) struct TransactionState {
     pub(super) returning: ReturningClients,
     pub(super) lent: LentLocks,
     pub(crate) watches: Arc<WatchedKeys>,
+    pub(crate) writers: WriterMarkers,
     cache: OnceLock<CacheGate>,
     /// Canceled near the end of a shutdown, after which no write waits for a lock.
     closed: CancellationToken,

@@ -40,6 +40,10 @@ impl Scheduler {
             room.await?;
         }
 
+        if self.state.writers.needs_check(batch, claim.class) {
+            Box::pin(self.state.writers.mark_if_empty(&*self.views.store)).await?;
+        }
+
         let outcome = match self.views.store.write(Arc::clone(batch)).await {
             // The low-space policy may accept the batch after all. A batch of deletes has nothing
             // to gain from it, because the store already treats that batch as a removal.

@@ -137,6 +137,14 @@ impl Service {
         self
     }
 
+    /// Makes writes record who has written to database 0, without which no stored key counts as one
+    /// of a Redis client. See [`crate::KeyWriters`].
+    #[must_use]
+    pub fn with_writer_markers(self) -> Self {
+        self.scheduler.state.writers.enable();
+        self
+    }
+
     /// Sets the settings of collections.
     #[must_use]
     pub fn with_collection_settings(mut self, collections: CollectionSettings) -> Self {

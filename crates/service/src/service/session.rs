@@ -176,6 +176,19 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Must precede a REST request that stores values under these keys.
+    #[inline]
+    pub(crate) async fn record_rest_write(
+        &self,
+        keys: impl Iterator<Item = &Key>,
+    ) -> Result<(), ServiceError> {
+        let markers = &self.scheduler.state.writers;
+        if markers.needs_rest_marker(keys) {
+            Box::pin(markers.mark_rest(&*self.store)).await?;
+        }
+        Ok(())
+    }
+
     /// Removes the value from a write's resulting entry if the caller may not read the key.
     pub(crate) fn redact(&self, entry: Entry) -> Entry {
         if self.caller.may_read(&entry.key) {

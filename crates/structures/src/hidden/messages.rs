@@ -7,7 +7,8 @@
 //!
 //! An HTTP write to an ordinary key of the form `pubsub:<channel>:<anything>` also publishes its
 //! value. A transaction that only wants to store such a key adds the *silence marker* to its batch.
-//! Subscribers then skip the batch's ordinary keys.
+//! Subscribers then skip the batch's ordinary keys. If the batch publishes other keys, or if its entries
+//! have different revisions, each such key has its own *silence note* instead.
 
 use std::sync::LazyLock;
 
@@ -40,6 +41,26 @@ pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
 /// Like [`silence_marker_for`], but returns the write of the marker.
 pub fn silence_item_for(key: &Key) -> Option<Item> {
     silence_marker_for(key).map(marker_item)
+}
+
+/// Returns the key of the silence note for `key`, if a write to `key` would otherwise publish a message.
+/// The note must have the same revision as that write.
+pub fn silence_note_for(key: &Key) -> Option<Key> {
+    Channel::from_key(key)?;
+    let hash = blake3::hash(key.as_bytes()).to_hex();
+    Key::new(&format!("{PREFIX}silent-{hash:.32}{RESERVED_SUFFIX}")).ok()
+}
+
+/// Returns the writes that keep a batch from publishing the `silent` keys, although it may publish the
+/// keys that are `published`.
+pub fn silencing_items<'a>(
+    mut silent: impl Iterator<Item = &'a Key>,
+    mut published: impl Iterator<Item = &'a Key>,
+) -> Vec<Item> {
+    if published.any(|key| Channel::from_key(key).is_some()) {
+        return silent.filter_map(silence_note_for).map(marker_item).collect();
+    }
+    Vec::from_iter(silent.find_map(silence_item_for))
 }
 
 /// Returns the key whose write tells the watches of other nodes that `key` has existed within a

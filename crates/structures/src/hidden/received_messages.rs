@@ -1,16 +1,18 @@
 //! Finds the published messages among a page of the change feed.
 //!
 //! A message is an entry whose key names its channel. Its batch can also contain *notes*: the whole
-//! name of a channel whose name is shortened in the key, and the [silence marker](super::messages).
+//! name of a channel whose name is shortened in the key, and the
+//! [silence marker or notes](super::messages).
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvstore_types::{ChangeEvent, Entry, Revision};
+use kvstore_types::{ChangeEvent, Entry, Key, Revision};
 
 use super::{
     channel::Channel,
     message_keys::{PREFIX, SILENCE_MARKER, is_reserved},
+    messages::silence_note_for,
 };
 
 impl Channel {
@@ -21,7 +23,7 @@ impl Channel {
         stored_entries(events).filter_map(move |entry| {
             let revision = entry.header.revision;
             let is_ordinary_key = !is_reserved(entry.key.as_str());
-            if is_ordinary_key && notes.is_silenced(revision) {
+            if is_ordinary_key && notes.is_silenced(revision, &entry.key) {
                 return None;
             }
 
@@ -47,9 +49,10 @@ impl<'a> BatchNotes<'a> {
         Self { by_revision_and_key }
     }
 
-    /// Returns whether a batch has the silence marker.
-    fn is_silenced(&self, batch: Revision) -> bool {
-        self.by_revision_and_key.contains_key(&(batch, SILENCE_MARKER))
+    /// Returns whether a batch has the silence marker, or the silence note of one of its keys.
+    fn is_silenced(&self, batch: Revision, key: &Key) -> bool {
+        let has = |note: &str| self.by_revision_and_key.contains_key(&(batch, note));
+        has(SILENCE_MARKER) || silence_note_for(key).is_some_and(|note| has(note.as_str()))
     }
 
     /// Returns the whole name of a channel, if its name is shortened and the batch carries it.
@@ -67,8 +70,8 @@ fn stored_entries(events: &[ChangeEvent]) -> impl Iterator<Item = &Entry> {
     })
 }
 
-/// Returns whether `key` belongs to a long name or the silence marker. Unlike the key of a message,
-/// these keys have no colon after the prefix.
+/// Returns whether `key` belongs to a note. Unlike the key of a message, such a key has no
+/// colon after the prefix.
 fn is_note(key: &str) -> bool {
     is_reserved(key) && key.strip_prefix(PREFIX).is_some_and(|name| !name.contains(':'))
 }

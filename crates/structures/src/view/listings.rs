@@ -15,6 +15,15 @@ use crate::{
     limits::{LISTING_MARKER_MARGIN, RETAINED_READ_KEYS_MAX},
 };
 
+/// The result of [`TransactionView::delete_listed`].
+pub struct DeletedPage {
+    pub keys: Vec<Key>,
+    /// Whether the store has one of those keys. Otherwise, all of them were pending writes.
+    pub has_stored_keys: bool,
+    /// The cursor for the next page.
+    pub next: Option<Key>,
+}
+
 impl TransactionView {
     /// Like [`Self::list`], but visits a pending document without its bytes.
     pub(crate) fn list_page(
@@ -89,9 +98,9 @@ impl TransactionView {
         }
     }
 
-    /// Deletes the keys of one page for which `includes` returns `true`, and returns them with the
-    /// cursor for the next page. The commit fails if another client has written one of them, because
-    /// that client could have moved its value to a key that the page lacks.
+    /// Deletes the keys of one page for which `includes` returns `true`. The commit fails if another
+    /// client has written one of them, because that client could have moved its value to a key that the
+    /// page lacks.
     ///
     /// # Errors
     /// Fails like [`Self::list`] and [`Self::delete`].
@@ -99,7 +108,7 @@ impl TransactionView {
         &mut self,
         query: &RangeQuery,
         includes: impl Fn(&Key) -> bool,
-    ) -> Result<(Vec<Key>, Option<Key>), ViewError> {
+    ) -> Result<DeletedPage, ViewError> {
         self.caller().check_range(Permission::Read, &query.range)?;
         self.current.depend_on_commit();
         let page = self.reader.read_retained_page(query)?;
@@ -111,6 +120,9 @@ impl TransactionView {
             self.delete(key)?;
         }
 
+        let has_stored_keys =
+            !keys.is_empty() && page.value.entries.iter().any(|entry| includes(&entry.key));
+
         // In a cache, some key would expire during every attempt.
         let commit_time = self.now.plus_seconds(self.time_limits.transaction.as_secs());
         for entry in page.value.entries {
@@ -121,7 +133,7 @@ impl TransactionView {
                 self.slot(&key)?.1.depend_on(ReadDependency::Revision);
             }
         }
-        Ok((keys, page.value.next))
+        Ok(DeletedPage { keys, has_stored_keys, next: page.value.next })
     }
 
     /// Calls `visit` with the current value of each key that a listing without values has returned,

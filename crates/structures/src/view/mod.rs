@@ -29,7 +29,7 @@ pub(crate) mod guesses;
 mod hidden_entries;
 mod keys;
 mod limits;
-mod listings;
+pub(crate) mod listings;
 mod many_keys;
 mod other_nodes;
 pub(crate) mod page_cache;

@@ -137,6 +137,7 @@ impl ImportOptions {
         if let Some(earlier_part) = earlier_part {
             batcher.remember_keys_of(earlier_part);
         }
+        let client = client.for_import(source.origin());
         let target = client.clone();
 
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use anyhow::{Context, ensure};
-use kvstore_client::{Client, Lines};
+use kvstore_client::{Client, ImportOrigin, Lines};
 use kvstore_storage::{Clock, SystemClock};
 
 use super::{
@@ -32,6 +32,13 @@ impl ImportSource {
     /// Returns whether an interrupted import from this source can be resumed.
     pub(super) const fn is_resumable(&self) -> bool {
         matches!(self, Self::Input(_, DetectedFormat::Lines))
+    }
+
+    pub(super) const fn origin(&self) -> ImportOrigin {
+        match self {
+            Self::Input(..) => ImportOrigin::File,
+            Self::RedisDump(..) | Self::Redis(..) => ImportOrigin::Redis,
+        }
     }
 
     pub(super) fn redis_server(&self) -> Option<&RedisSource> {

@@ -113,6 +113,7 @@ fn build_service(
 ) -> anyhow::Result<Service> {
     let limits = options::service_limits(settings, serve_options);
     let mut service = Service::new(Arc::clone(store), budget, limits)
+        .with_writer_markers()
         .with_slow_log_ms(settings.slow_log_ms)
         .with_collection_settings(options::collection_settings(settings))
         .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));

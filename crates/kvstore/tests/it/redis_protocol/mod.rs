@@ -10,7 +10,7 @@ mod differential;
 mod entry_cache;
 mod extremes;
 mod field_ttl_commands;
-mod flush;
+pub(crate) mod flush;
 mod function_audit;
 mod functions;
 mod geo;

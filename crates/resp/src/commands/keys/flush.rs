@@ -2,8 +2,8 @@
 //! may write. `execution/removals/flush_task.rs` runs a flush outside a block or script.
 
 use bytes::Bytes;
-use kvstore_service::{Caller, DeletionAudit};
-use kvstore_structures::ViewError;
+use kvstore_service::{Caller, DeletionAudit, KeyWriters};
+use kvstore_structures::{DeletedPage, ViewError};
 use kvstore_types::{KeyRange, Projection, limits::PAGE_ENTRIES_MAX};
 
 use crate::{
@@ -17,13 +17,56 @@ use crate::{
     protocol::reply::Reply,
 };
 
-/// This error uses the `Limit` variant so that it rolls back the whole transaction, just like a
-/// permission error. A `Text` error would fail only this command.
-pub(crate) const DB0_PROTECTED: CommandError = CommandError::Limit(
-    "FLUSHALL, and FLUSHDB in database 0, are refused because that database has the keys of the \
-     REST API; select another database and use FLUSHDB there, or start the server with \
+// These errors use the `Limit` variant so that they roll back the whole transaction, just like a
+// permission error. A `Text` error would fail only this command.
+const HAS_REST_KEYS: CommandError = CommandError::Limit(
+    "FLUSHALL, and FLUSHDB in database 0, are refused because the REST API has written to that \
+     database; select another database and use FLUSHDB there, or start the server with \
      --redis-protect-db0=false",
 );
+const MAY_HAVE_REST_KEYS: CommandError = CommandError::Limit(
+    "FLUSHALL, and FLUSHDB in database 0, are refused because the keys there are from an earlier \
+     version or an import with metadata, and may belong to the REST API; if they do not, run \
+     'kvstore redis FLUSHDB' once, or start the server with --redis-protect-db0=false",
+);
+const ALWAYS_PROTECTED: CommandError = CommandError::Limit(
+    "FLUSHALL, and FLUSHDB in database 0, are refused because --redis-protect-db0 is set; select \
+     another database and use FLUSHDB there, or start the server with --redis-protect-db0=false",
+);
+
+/// The keys of a database that make a flush fail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protection {
+    None,
+    /// The keys that the REST API may have written.
+    RestKeys,
+    AllKeys,
+}
+
+impl Protection {
+    pub(crate) const fn of(
+        database: DatabaseNumber,
+        settings: RespSettings,
+        client: &ClientSettings,
+    ) -> Self {
+        match (database.number(), settings.protects_db0) {
+            (0, Some(true)) => Self::AllKeys,
+            // Over HTTP, such a flush needs the permission `admin` instead.
+            (0, None) if !client.is_over_http => Self::RestKeys,
+            _ => Self::None,
+        }
+    }
+
+    /// Returns the error for a flush that finds stored keys, if it must fail.
+    pub(crate) const fn refusal(self, writers: KeyWriters) -> Option<CommandError> {
+        match (self, writers) {
+            (Self::None, _) | (Self::RestKeys, KeyWriters::OnlyRedis) => None,
+            (Self::RestKeys, KeyWriters::IncludeRest) => Some(HAS_REST_KEYS),
+            (Self::RestKeys, KeyWriters::Unknown) => Some(MAY_HAVE_REST_KEYS),
+            (Self::AllKeys, _) => Some(ALWAYS_PROTECTED),
+        }
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FlushScope {
@@ -53,13 +96,19 @@ fn flush(
     let mut deleted = 0;
     for database in databases {
         let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
-        let is_protected = is_protected(database, context.node.settings, context.client);
+        let protection = Protection::of(database, context.node.settings, context.client);
         while let Some(query) = listing.query(PAGE_ENTRIES_MAX, Projection::Header) {
             context.check_deadline()?;
             check_memory(context)?;
-            let (keys, next) = context.view.delete_listed(&query, |key| listing.includes(key))?;
-            if is_protected && !keys.is_empty() {
-                return Err(DB0_PROTECTED);
+            let DeletedPage { keys, has_stored_keys, next } =
+                context.view.delete_listed(&query, |key| listing.includes(key))?;
+
+            // A key that only this transaction has written is from a Redis client.
+            if has_stored_keys
+                && protection != Protection::None
+                && let Some(refusal) = protection.refusal(KeyWriters::read(context.view)?)
+            {
+                return Err(refusal);
             }
 
             deleted += keys.len();
@@ -94,15 +143,6 @@ pub(crate) fn flushed_databases(
         return Err(SYNTAX);
     }
     Ok(DatabaseNumber::all().filter(|database| is_all || *database == selected).collect())
-}
-
-/// Returns whether a flush must fail if it finds a key in a database.
-pub(crate) fn is_protected(
-    database: DatabaseNumber,
-    settings: RespSettings,
-    client: &ClientSettings,
-) -> bool {
-    database.number() == 0 && settings.protects_db0.unwrap_or(!client.is_over_http)
 }
 
 /// Returns whether the arguments of a flush command are empty, `SYNC` or `ASYNC`.

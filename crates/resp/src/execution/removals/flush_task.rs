@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    commands::{DB0_PROTECTED, flush_audit, flushed_databases, is_protected},
+    commands::{Protection, flush_audit, flushed_databases},
     data::{databases::DatabaseNumber, listing::KeyListing},
     error::CommandError,
     execution::{
@@ -74,14 +74,19 @@ impl Flush {
         let start = session.start_flush().await?;
         if let Some(deleted) = self.try_one_transaction(&session).await? {
             finish(node, caller, &audit, deleted);
+            record_emptied(&session, &databases, deleted).await;
             return Ok(None);
         }
 
         // The transaction may have ended before it has looked at a protected database.
-        if let Some(protected) = databases.first()
-            && is_protected(*protected, node.settings, client)
+        if let Some(first) = databases.first()
+            && let protection = Protection::of(*first, node.settings, client)
+            && protection != Protection::None
+            && let Some(refusal) = protection.refusal(session.key_writers().await?)
         {
-            check_empty(&session, caller, *protected).await?;
+            if has_keys(&session, caller, *first).await? {
+                return Err(refusal);
+            }
             databases.remove(0);
         }
 
@@ -125,20 +130,29 @@ impl Flush {
     }
 }
 
-async fn check_empty(
+async fn has_keys(
     session: &Session<'_>,
     caller: &Caller,
     database: DatabaseNumber,
-) -> Result<(), CommandError> {
+) -> Result<bool, CommandError> {
     let mut listing = KeyListing::for_flush(caller, database)?;
     while let Some(query) = listing.query(SCAN_KEYS_MIN, Projection::Header) {
         let page = session.list_flushed_keys(&query).await?;
         if page.value.entries.iter().any(|entry| listing.includes(&entry.key)) {
-            return Err(DB0_PROTECTED);
+            return Ok(true);
         }
         listing.advance(page.value.next)?;
     }
-    Ok(())
+    Ok(false)
+}
+
+/// Ends the protection of a database 0 whose keys had an unknown origin. A flush that has deleted
+/// nothing writes nothing, so that a new store still accepts an import with metadata.
+async fn record_emptied(session: &Session<'_>, databases: &[DatabaseNumber], deleted: usize) {
+    if deleted > 0 && databases.contains(&DatabaseNumber::default()) {
+        // The flush has succeeded. After an error here, the next one may be refused, and says why.
+        let _ = session.record_flush_of_database_0().await;
+    }
 }
 
 /// Returns a session for a command that has already passed the rate limit and the overload checks.
@@ -206,6 +220,8 @@ impl PassRun<'_> {
                 listing.advance(page.next)?;
             }
         }
+
+        record_emptied(&session, databases, self.deleted).await;
         Ok(())
     }
 

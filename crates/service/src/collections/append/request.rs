@@ -28,14 +28,15 @@ pub struct AppendElements {
     pub extras: AppendExtras,
 }
 
-/// The parts of an append that only imports and `kvstore undo` use. A follower runs an append with
-/// any of them itself, so the messages between nodes do not carry them.
+/// The parts of an append that only imports and `kvstore undo` use. The messages between nodes do not
+/// carry them, so a follower runs an append with a name, an attachment or a stage itself.
 #[derive(Debug, Clone, Default)]
 pub struct AppendExtras {
     pub name: Option<LongName>,
     /// An element that was not sent as JSON. It follows the others.
     pub attached: Option<Element>,
     pub stage: Option<AppendStage>,
+    pub is_from_redis: bool,
 }
 
 /// The outcome of an append.

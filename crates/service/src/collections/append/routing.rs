@@ -38,6 +38,10 @@ impl Session<'_> {
             return Ok(AppendOutcome::Invalid(format!("in a field of the hash, {error}")));
         }
 
+        if !append.extras.is_from_redis {
+            self.record_rest_write(std::iter::once(&key)).await?;
+        }
+
         // A forwarded request does not include its caller, so the variant tells the leader about
         // the `reserve` permission.
         let variant = if self.caller.may_use_reserve(key.as_str()) {
@@ -53,7 +57,7 @@ impl Session<'_> {
         // (`stage`), which only imports and `kvstore undo` use. A forwarded request cannot carry
         // them, so even a follower runs such an append itself.
         let has_extras =
-            !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None });
+            !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None, .. });
         if has_extras {
             let audit = step.audit.insert(DeletionAudit::of_undo(self.caller, self.client));
             audit.add_key(key.clone());

@@ -6,6 +6,7 @@
 //! - `eTIMEHASH` for the [reminder](crate::collections::field_ttls::reminders) of a hash with field
 //!   TTLs,
 //! - `f` and `fd` for the [function libraries](crate::hidden::function_libraries) and their digest,
+//! - `mrest` and `mredis` for the markers that record who has written to database 0,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
@@ -36,6 +37,8 @@ pub(crate) static AFTER_PARTS: LazyLock<Key> = LazyLock::new(|| key(&PREFIX.repl
 
 pub static LIBRARIES_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "f"].concat()));
 pub static LIBRARIES_DIGEST_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "fd"].concat()));
+pub static REST_MARKER_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "mrest"].concat()));
+pub static REDIS_MARKER_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "mredis"].concat()));
 
 /// Returns whether a key is reserved for the parts of collections.
 #[inline]

@@ -3,4 +3,5 @@
 mod channels;
 mod messages;
 mod postgres;
+mod stored_keys;
 mod subscribing;
