@@ -124,8 +124,8 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
 	$(RUN_TESTS) --nocapture --jobs 1
 
-# FROM names the commit to upgrade from. The default is the previous release, 0.2.0.
-FROM ?= ec6836ca
+# FROM names the commit to upgrade from. The default is the previous release, 0.3.0.
+FROM ?= 63d1df55
 EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
 	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \

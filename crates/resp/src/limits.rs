@@ -246,7 +246,7 @@ pub(crate) const PIPELINE_PAUSE: Duration = Duration::from_millis(100);
 /// many threads share may never be silent.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node on PostgreSQL confirms that it has connections.
-pub(crate) const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time for which a new connection or a shutdown waits for such an announcement.
 pub(crate) const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a node confirms its subscriber counts to the other nodes.

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::BoxFuture;
 use kvstore_service::Service;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +38,24 @@ impl RespServer {
     /// Serves the other cluster nodes in the background until `shutdown` is canceled.
     pub fn spawn_cluster_tasks(&self, shutdown: CancellationToken) {
         tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
+    }
+
+    /// Awaits `serving`. Meanwhile, this announces the node to the others on its PostgreSQL database,
+    /// and answers their requests.
+    pub fn beside_other_nodes<T: Send + 'static>(
+        &self,
+        serving: BoxFuture<'static, T>,
+    ) -> BoxFuture<'static, T> {
+        let node = Arc::clone(&self.node);
+        Box::pin(async move {
+            let result = tokio::select! {
+                never = node.serve_database_peers() => never,
+                result = serving => result,
+            };
+
+            node.presence.withdraw(&node).await;
+            result
+        })
     }
 
     /// Completes when no client is connected.

@@ -42,6 +42,7 @@ pub use admission::cache::prefixes::check_cache_prefix;
 pub use admission::uploads::Upload;
 pub use admission::writer_markers::KeyWriters;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
+pub use cluster::node_requests::{NodeInbox, NodeMessage};
 pub use collections::{
     AppendElements, AppendExtras, AppendOutcome, AppendStage, ElementsOutcome, ElementsPage,
     ElementsQuery, reclaimed_fields,
@@ -59,9 +60,9 @@ pub use entries::read_range::previews::PreviewPage;
 pub use entries::read_value::ReadValueResult;
 pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
-    ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
-    RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError, StoreState,
-    StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
+    ForwardedRequest, MemberRole, MemberStatus, MembershipChange, NodeRole, Rejection,
+    RejectionClass, RejectionReason, Reservation, ReservedRead, StartOrder, Store, StoreError,
+    StoreState, StoreStatus, deliberate_bug, long_work, metrics::reclaimed_entries,
 };
 pub use kvstore_structures::{
     Caller, Channel, CollectionSettings, DeletionAudit, Element, FunctionLibraries, LongName,

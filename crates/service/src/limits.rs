@@ -223,3 +223,12 @@ pub(crate) const IDEMPOTENCY_RECORD_BYTES: u64 = 256;
 
 /// While database 0 has keys of an unknown origin, a write checks at most this often whether they are gone.
 pub(crate) const UNMARKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a node on PostgreSQL that is alone looks for others, whose requests it would have to answer.
+pub(crate) const NODE_INBOX_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a node that follows the feed for such requests checks whether it is alone again.
+pub(crate) const NODE_INBOX_WAIT: Duration = Duration::from_secs(2);
+/// A node has at least this long to answer, even if it has missed its announcements.
+pub(crate) const NODE_ANSWER_WAIT: Duration = Duration::from_millis(400);
+/// The number of requests or answers of other nodes that a node reads at a time.
+pub(crate) const NODE_MESSAGES_MAX: usize = 64;

@@ -67,7 +67,6 @@ pub use store::{
     },
     cache_room::{CacheRoom, CacheSettings},
     change_feed::{ChangeFeed, NO_CHANGE_FEED},
-    client_presence::ClientPresence,
     cluster::{
         ClusterNode,
         forwarding::{ForwardTopic, ForwardedMerge, ForwardedRequest, LockMessage, WriteGate},
@@ -78,6 +77,7 @@ pub use store::{
     key_turn::{BusyKeys, KeyTurn},
     last_writes::{LastWrites, NO_LAST_WRITES},
     maintenance::Maintenance,
+    node_presence::{NodePresence, NodeRole, PresentNode},
     shards::{Destination, Shards},
     snapshot::StoreSnapshot,
     status::{CacheStatus, StoreCapabilities, StoreState, StoreStatus},

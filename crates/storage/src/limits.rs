@@ -54,5 +54,5 @@ pub const TURN_KEYS_MAX: usize = 16;
 /// The time after which a leader takes back the key locks that it has lent to a follower.
 pub const LENDING_TIME: Duration = Duration::from_secs(2);
 
-/// A node that has not confirmed its Redis clients for this long is assumed to have none.
+/// A node that has not confirmed one of its roles for this long is assumed to have lost it.
 pub const PRESENCE_SECONDS: u32 = 10;

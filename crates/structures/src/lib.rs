@@ -101,6 +101,7 @@ pub use hidden::{
     message_keys::Audience,
     messages,
     name_reads::{read_names, record_sizes},
+    node_messages::{NodeMessageId, NodeMessageKind},
     part_keys,
     visible_page::{PageSource, read_page, read_page_from},
 };

@@ -14,8 +14,8 @@ use kvstore_service::{
     Budget, ReservedRead, Service, ServiceLimits, Store, StoreError, StoreStatus,
 };
 use kvstore_storage::{
-    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
-    ManualClock, NO_LAST_WRITES, Shards, SkippedTime, SpaceClass, StoreSnapshot, TimeLimits,
+    BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, ManualClock,
+    NO_LAST_WRITES, NodePresence, Shards, SkippedTime, SpaceClass, StoreSnapshot, TimeLimits,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -500,7 +500,7 @@ impl Store for FaultyStore {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 }

@@ -14,9 +14,9 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, BusyKeys, CacheRoom, ChangeFeed, Checkpoint, ClientPresence, Clock,
-    ClusterNode, CompactionReporter, KeyTurn, LastWrites, Maintenance, NO_CHANGE_FEED,
-    NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
+    ArchiveRole, ArchiveSource, BusyKeys, CacheRoom, ChangeFeed, Checkpoint, Clock, ClusterNode,
+    CompactionReporter, KeyTurn, LastWrites, Maintenance, NO_CHANGE_FEED, NO_LAST_WRITES,
+    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
     Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
 };
 use kvstore_types::{
@@ -252,7 +252,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 }

@@ -1,7 +1,7 @@
 //! The optional listener for the Redis protocol. It shares the connection limit, certificate and
 //! drain timeout with the HTTP listener.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, pin::Pin};
 
 use kvstore_api::ServeOptions;
 use kvstore_resp::{ListenerOptions, ListenerTls, RespServer, RespSettings};
@@ -41,7 +41,15 @@ pub(crate) fn serve(
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
 
     server.spawn_cluster_tasks(stop.clone());
-    let serving =
-        listener.map(|listener| server.listen(listener, options, release.clone(), stop.clone()));
-    async move { if let Some(serving) = serving { serving.await } else { 0 } }
+    let serving: Pin<Box<dyn Future<Output = usize> + Send>> = match listener {
+        Some(listener) => server.clone().listen(listener, options, release.clone(), stop.clone()),
+        None => {
+            let stopped = stop.clone().cancelled_owned();
+            Box::pin(async {
+                stopped.await;
+                0
+            })
+        }
+    };
+    server.beside_other_nodes(serving)
 }

@@ -8,7 +8,7 @@ def expect(found, expected)
 end
 
 # By default Rails takes each error, and a wait of a second, for a miss.
-options = { url: "#{ENV.fetch("REDIS_URL")}/1", timeout: 60, read_timeout: 60, error_handler: ->(failure) { raise failure[:exception] } }
+options = { url: ENV.fetch("REDIS_URL"), timeout: 60, read_timeout: 60, error_handler: ->(failure) { raise failure[:exception] } }
 cache = ActiveSupport::Cache.lookup_store(:redis_cache_store, **options)
 
 expect cache.fetch("answer", expires_in: 900.5) { [42] }, [42]

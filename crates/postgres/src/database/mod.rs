@@ -51,7 +51,6 @@
 //! multi-key read. `StoreCapabilities` reports this weaker guarantee.
 
 mod background;
-mod client_presence;
 mod config;
 mod connect;
 mod diagnostics;
@@ -61,6 +60,7 @@ mod feed;
 mod fence;
 mod lease;
 mod limits;
+mod node_presence;
 mod pool;
 mod reads;
 mod revisions;

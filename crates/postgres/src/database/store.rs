@@ -7,10 +7,10 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, BusyKeys, CacheWriteGuard, ClientPresence, ClusterNode, Fence, FenceOperation,
-    KeyTurn, LastWrites, Maintenance, NodeId, OpenError, RejectionReason, ReservedRead, Shards,
-    SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState,
-    StoreStatus, long_work,
+    BackingStore, BusyKeys, CacheWriteGuard, ClusterNode, Fence, FenceOperation, KeyTurn,
+    LastWrites, Maintenance, NodeId, NodePresence, OpenError, RejectionReason, ReservedRead,
+    Shards, SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
+    StoreState, StoreStatus, long_work,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -19,7 +19,6 @@ use kvstore_types::{
 
 use super::{
     background::BackgroundTask,
-    client_presence::PresenceRows,
     config::{PostgresConfig, Routing},
     diagnostics::{
         citus_workers::WorkerMonitor,
@@ -31,6 +30,7 @@ use super::{
     feed::{ChangeFeed, FeedTrimmer},
     fence::FenceTables,
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
+    node_presence::PresenceRows,
     pool::{ConnectionPool, availability::NO_STANDBY},
     reads::{
         last_writes::read_last_writes, range::RangeReader, several_keys::ReadSource,
@@ -306,7 +306,7 @@ impl Store for PostgresStore {
         self.clock.estimate()
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         Some(&self.presence)
     }
 

@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, BusyKeys, CacheStatus, CacheWriteGuard, ChangeFeed, ClientPresence, ClusterNode,
-    KeyTurn, LastWrites, Maintenance, OpenError, ReservedRead, Shards, SkippedTime, SpaceClass,
-    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    BackingStore, BusyKeys, CacheStatus, CacheWriteGuard, ChangeFeed, ClusterNode, KeyTurn,
+    LastWrites, Maintenance, NodePresence, OpenError, ReservedRead, Shards, SkippedTime,
+    SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Mutation, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -152,8 +152,8 @@ impl Store for CachedStore {
         self.backing_store().time()
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
-        self.backing_store().client_presence()
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
+        self.backing_store().node_presence()
     }
 
     fn applied_revision(&self) -> Revision {

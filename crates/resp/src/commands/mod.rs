@@ -386,12 +386,13 @@ const SPECS: &[CommandSpec] = commands! {
     "publish"       3 Write    None     Nothing [Publishes] pubsub::publish;
     "spublish"      3 Write    None     Nothing [Publishes] pubsub::spublish;
     "pubsub"       -2 Plain    None     Nothing [NodeLocal] pubsub::pubsub,
-        subcommands: &pubsub::PUBSUB, is_slow: pubsub::lists_channels;
+        subcommands: &pubsub::PUBSUB, is_slow: pubsub::lists_channels, asks_nodes: |_| true;
 
     "hello"        -1 Session  None     Nothing [NoAuth Secret Handshake] clients::hello;
     "auth"         -2 Session  None     Nothing [NoAuth Secret] clients::auth;
     "select"        2 Plain    None     Nothing [Selects Unmetered] clients::select;
-    "client"       -2 Session  None     Nothing [KeepsCaching] clients::client, subcommands: &clients::CLIENT;
+    "client"       -2 Session  None     Nothing [KeepsCaching] clients::client, subcommands: &clients::CLIENT,
+        asks_nodes: clients::concerns_other_clients;
     "readonly"      1 Session  None     Nothing [] clients::readonly;
     "readwrite"     1 Session  None     Nothing [] clients::readwrite;
     "quit"         -1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Quit;
@@ -408,7 +409,8 @@ const SPECS: &[CommandSpec] = commands! {
     "slowlog"      -2 Plain    None     Nothing [NodeLocal Status] server::slow_log::slowlog, subcommands: &server::slow_log::SLOWLOG;
     "memory"       -2 Read     Second   Header  [] server::memory_usage::memory, subcommands: &server::memory_usage::MEMORY;
     "command"      -1 Plain    None     Nothing [NodeLocal] server::command_info::command, subcommands: &server::command_info::COMMAND;
-    "config"       -2 Session  None     Nothing [] server::config::config, subcommands: &server::config::CONFIG;
+    "config"       -2 Session  None     Nothing [] server::config::config, subcommands: &server::config::CONFIG,
+        asks_nodes: server::config::sets_event_flags;
     "cluster"      -2 Session  None     Nothing [] |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 

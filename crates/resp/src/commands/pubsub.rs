@@ -1,18 +1,23 @@
 //! `PUBLISH` and `SPUBLISH`, which write a short-lived entry, and `PUBSUB`.
 
+use std::collections::{HashMap, HashSet};
+
 use bytes::Bytes;
 use kvstore_service::Caller;
 use kvstore_structures::Audience;
 
-use super::clients::check_only_node;
 use crate::{
     data::glob::Glob,
+    error::CommandError,
     handler::{
         arguments::{keyword, split},
         command::{CommandContext, CommandResult},
         subcommands::Subcommands,
     },
-    node::channels::{SubscriptionKind, parse_channel},
+    node::{
+        channels::{SubscriptionKind, parse_channel},
+        subscriber_queries::{encode_query, sum_answers},
+    },
     protocol::reply::Reply,
 };
 
@@ -64,9 +69,6 @@ pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {
 
 pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
-    if PUBSUB.contains(subcommand) {
-        check_only_node(context, "PUBSUB")?;
-    }
 
     let lowercase = keyword(subcommand);
     let kind = if lowercase.starts_with("shard") {
@@ -80,23 +82,22 @@ pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("channels" | "shardchannels", [pattern]) => {
             list_channels(context, kind, Glob::new(pattern)?)
         }
-        ("numsub" | "shardnumsub", names) => Ok(count_subscribers(context, kind, names)),
-        ("numpat", []) => {
-            Ok(Reply::count(context.node.channels.names(SubscriptionKind::Pattern).len()))
-        }
+        ("numsub" | "shardnumsub", names) => count_subscribers(context, kind, names),
+        ("numpat", []) => Ok(Reply::count(all_names(context, SubscriptionKind::Pattern)?.len())),
         _ => PUBSUB.other(subcommand, arguments.len()),
     }
 }
 
 fn list_channels(
-    context: &CommandContext<'_>,
+    context: &mut CommandContext<'_>,
     kind: SubscriptionKind,
     pattern: Glob<'_>,
 ) -> CommandResult {
+    let names = all_names(context, kind)?;
     let caller = context.view.caller();
 
     let mut found = Vec::new();
-    for name in context.node.channels.names(kind) {
+    for name in names {
         if may_see(caller, &name) && pattern.matches_with_deadline(&name, context.deadline)? {
             found.push(Reply::Bulk(name));
         }
@@ -106,18 +107,51 @@ fn list_channels(
 
 /// Returns each name with its number of subscribers, which is 0 if the caller may not read it.
 fn count_subscribers(
-    context: &CommandContext<'_>,
+    context: &mut CommandContext<'_>,
     kind: SubscriptionKind,
     names: &[Bytes],
-) -> Reply {
+) -> CommandResult {
+    if names.is_empty() {
+        return Ok(Reply::Array(Vec::new()));
+    }
+
+    let remote = counts_of_database_peers(context, kind, names)?;
     let channels = &context.node.channels;
     let caller = context.view.caller();
 
     let pairs = names.iter().flat_map(|name| {
-        let count = if may_see(caller, name) { channels.subscribers(kind, name) } else { 0 };
-        [Reply::Bulk(name.clone()), Reply::count(count)]
+        let count = channels.subscribers(kind, name) + remote.get(name).copied().unwrap_or(0);
+        [Reply::Bulk(name.clone()), Reply::count(if may_see(caller, name) { count } else { 0 })]
     });
-    Reply::Array(pairs.collect())
+    Ok(Reply::Array(pairs.collect()))
+}
+
+fn all_names(
+    context: &mut CommandContext<'_>,
+    kind: SubscriptionKind,
+) -> Result<HashSet<Bytes>, CommandError> {
+    let remote = counts_of_database_peers(context, kind, &[])?;
+    let mut names = context.node.channels.names(kind);
+    names.extend(remote.into_keys());
+    Ok(names)
+}
+
+/// Counts the subscribers of the other nodes on a PostgreSQL database, for all names if `names` is empty.
+/// A cluster node needs no query, because it knows the counts of the others.
+fn counts_of_database_peers(
+    context: &mut CommandContext<'_>,
+    kind: SubscriptionKind,
+    names: &[Bytes],
+) -> Result<HashMap<Bytes, usize>, CommandError> {
+    let node = context.node;
+    if node.service.node_presence().is_none() {
+        return Ok(HashMap::new());
+    }
+
+    let answers =
+        context.view.block_on(node.ask_other_nodes("PUBSUB", encode_query(kind, names)))??;
+    sum_answers(&answers)
+        .map_err(|error| format!("ERR the answer of another node is invalid: {error}").into())
 }
 
 fn may_see(caller: &Caller, name: &[u8]) -> bool {

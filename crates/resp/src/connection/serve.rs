@@ -38,16 +38,7 @@ impl RespServer {
         release: CancellationToken,
         drain: CancellationToken,
     ) -> BoxFuture<'static, usize> {
-        Box::pin(async move {
-            let node = Arc::clone(&self.node);
-            let aborted = tokio::select! {
-                never = node.presence.run(&node) => never,
-                aborted = self.serve_connections(listener, options, release, drain) => aborted,
-            };
-
-            node.presence.withdraw(&node).await;
-            aborted
-        })
+        Box::pin(self.serve_connections(listener, options, release, drain))
     }
 
     async fn serve_connections(

@@ -1,9 +1,12 @@
-//! Runs the tasks that only a cluster node needs, and handles the other nodes' messages.
+//! Handles the messages of other nodes, which arrive over a cluster's connections or through a
+//! PostgreSQL database.
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_service::{ForwardTopic, ForwardedRequest};
+use futures_util::future::join_all;
+use kvstore_service::{ForwardTopic, ForwardedRequest, NodeInbox};
+use kvstore_types::Revision;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -12,11 +15,12 @@ use crate::{
     node::{
         event_flags::EventFlags,
         peer_message::{
-            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, INTERRUPT_CLIENTS, INTERRUPT_CLIENTS_BY_AGE,
-            LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
+            COUNT_SUBSCRIBERS, EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, INTERRUPT_CLIENTS,
+            INTERRUPT_CLIENTS_BY_AGE, LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
         },
         state::RespNode,
         subscriber_counts::AnnouncementOutcome,
+        subscriber_queries::answer_query,
     },
 };
 
@@ -35,6 +39,50 @@ impl RespNode {
             () = serve_peers => {}
             () = counts.announce(&self.service) => {}
             () = self.outage.run(&self.service, || self.wake_clients()), if has_redis_port => {}
+        }
+    }
+
+    /// Announces a node on PostgreSQL and answers the others' requests, whenever it has clients.
+    pub(crate) async fn serve_database_peers<Never>(&self) -> Never {
+        if self.service.node_presence().is_none() {
+            return pending().await;
+        }
+
+        // As in a cluster, a setting applies only to the nodes that were running.
+        let stored = self.service.stored_event_flags().await.ok().flatten();
+        let mut flags_revision = stored.map(|entry| entry.header.revision);
+        loop {
+            self.presence.needed().await;
+            let inbox = self.service.open_inbox().await;
+            tokio::select! {
+                () = self.presence.announce(self, self.adopt_stored_flags(&mut flags_revision)) => {}
+                never = self.answer_inbox(inbox) => never,
+            }
+        }
+    }
+
+    /// Applies a change of `notify-keyspace-events` that this node has missed while it had no clients.
+    async fn adopt_stored_flags(&self, known: &mut Option<Revision>) {
+        let Ok(Some(entry)) = self.service.stored_event_flags().await else { return };
+
+        let is_new = known.replace(entry.header.revision) != Some(entry.header.revision);
+        if is_new && let Some(flags) = entry.value.as_deref().and_then(EventFlags::parse) {
+            self.channels.set_event_flags(&self.service, flags).await;
+        }
+    }
+
+    async fn answer_inbox<Never>(&self, mut inbox: NodeInbox<'_>) -> Never {
+        loop {
+            let requests = inbox.next().await;
+            // A request can kill the last connection, and the node must answer before it leaves.
+            let _presence = self.presence.hold(self).await;
+
+            join_all(requests.iter().map(|request| async {
+                let answer = self.handle_peer_message(request.body()).await.unwrap_or_default();
+                // If this fails, the sender reports that the node has not answered.
+                let _ = self.service.answer_node(request, answer).await;
+            }))
+            .await;
         }
     }
 
@@ -65,7 +113,10 @@ impl RespNode {
                 let sha = String::from_utf8(payload.into()).ok()?;
                 return Some(self.scripts.lock().get(&sha)?.source.clone());
             }
-            EVENT_FLAGS => *self.channels.event_flags.lock() = EventFlags::parse(&payload)?,
+            COUNT_SUBSCRIBERS => return answer_query(&self.channels, &payload).ok(),
+            EVENT_FLAGS => {
+                self.channels.set_event_flags(&self.service, EventFlags::parse(&payload)?).await;
+            }
             FLUSH_SCRIPTS => self.scripts.lock().clear(),
             LIST_CLIENTS => {
                 let filter = serde_json::from_slice(&payload).ok()?;

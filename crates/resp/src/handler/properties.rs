@@ -147,6 +147,8 @@ pub(crate) struct CommandOptions {
     pub(crate) steps: Option<FromArguments<usize>>,
     /// Whether a read can take as long as a listing.
     pub(crate) is_slow: Option<FromArguments<bool>>,
+    /// Whether a call may wait for the other nodes on a PostgreSQL database.
+    pub(crate) asks_nodes: Option<FromArguments<bool>>,
     /// Replaces the flag `OnlyRemoves`.
     pub(crate) only_removes: Option<FromArguments<bool>>,
     /// Whether a call of a write command writes nothing, so that it needs no locks.
@@ -175,6 +177,7 @@ impl CommandOptions {
         needs: None,
         steps: None,
         is_slow: None,
+        asks_nodes: None,
         only_removes: None,
         only_reads: None,
         reads_undeclared: None,

@@ -66,7 +66,7 @@ impl Channels {
         round: u64,
     ) {
         let (event_name, classes) = name_and_classes(event);
-        let flags = *self.event_flags.lock();
+        let flags = self.event_flags();
         if !flags.has_any(classes) {
             return;
         }

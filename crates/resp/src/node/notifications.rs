@@ -3,13 +3,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use kvstore_net::DropReason;
 use kvstore_service::{Service, ServiceError, Watcher};
 use kvstore_types::{ChangeEvent, Key};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     limits::BLOCKED_RETRY_INTERVAL,
-    node::channels::{Channels, NotificationTask},
+    node::{
+        channels::{Channels, NotificationTask, SubscriptionKind, literal_start},
+        event_flags::EventFlags,
+    },
 };
 
 const FEED_WAIT: Duration = Duration::from_secs(1);
@@ -17,12 +22,51 @@ const FEED_WAIT: Duration = Duration::from_secs(1);
 /// queue checks its size limit. Notifications start far from the rounds of published messages.
 const FIRST_ROUND: u64 = 1 << 63;
 
-/// Returns whether a channel or pattern asks for notifications. The pattern `*` does not.
+const CHANNEL_START: &[u8] = b"__key";
+
+/// Returns whether a channel or pattern asks for notifications by name.
 pub(crate) fn is_notification_topic(name: &[u8]) -> bool {
-    name.starts_with(b"__key")
+    name.starts_with(CHANNEL_START)
 }
 
 impl Channels {
+    pub(crate) fn event_flags(&self) -> EventFlags {
+        self.chosen_flags.lock().unwrap_or_default()
+    }
+
+    /// Returns whether a subscription can get notifications. Redis sends none by default, so a pattern such
+    /// as `*` gets them only after a client has set `notify-keyspace-events`.
+    pub(crate) fn wants_notifications(&self, kind: SubscriptionKind, name: &Bytes) -> bool {
+        is_notification_topic(name)
+            || (kind == SubscriptionKind::Pattern
+                && self.chosen_flags.lock().is_some()
+                && CHANNEL_START.starts_with(&literal_start(name)))
+    }
+
+    /// Changes `notify-keyspace-events`, and starts the notifications of the existing patterns.
+    pub(crate) async fn set_event_flags(self: &Arc<Self>, service: &Service, flags: EventFlags) {
+        *self.chosen_flags.lock() = Some(flags);
+        // Wait for the new subscriptions that may have seen the old setting.
+        drop(self.subscribing.write().await);
+
+        let mut subscriptions = self.pattern_subscriptions();
+        subscriptions.retain(|subscription| {
+            subscription.notifications.get().is_none()
+                && self.wants_notifications(SubscriptionKind::Pattern, &subscription.route.name)
+        });
+        if subscriptions.is_empty() {
+            return;
+        }
+
+        let task = self.start_notifications(service).await;
+        for subscription in subscriptions {
+            match &task {
+                Ok(task) => drop(subscription.notifications.set(Arc::clone(task))),
+                Err(_) => subscription.mailbox.fail(DropReason::MissedMessage),
+            }
+        }
+    }
+
     /// Returns the running task or a new one. Every change after this call is reported.
     pub(crate) async fn start_notifications(
         self: &Arc<Self>,

@@ -1,4 +1,4 @@
-//! The messages through which the nodes of a cluster answer as one Redis. A message is a kind byte
+//! The messages through which several nodes answer as one Redis. A message is a kind byte
 //! followed by a payload, and a node declines a kind that it does not know.
 
 use bytes::Bytes;
@@ -19,6 +19,8 @@ pub(crate) const EVENT_FLAGS: u8 = 6;
 pub(crate) const INTERRUPT_CLIENTS: u8 = 7;
 /// Like `INTERRUPT_CLIENTS`, for a filter with an age.
 pub(crate) const INTERRUPT_CLIENTS_BY_AGE: u8 = 8;
+/// A [query](super::subscriber_queries) of a node on PostgreSQL, where no counts are announced.
+pub(crate) const COUNT_SUBSCRIBERS: u8 = 9;
 
 pub(crate) fn encode(kind: u8, payload: &[u8]) -> Bytes {
     [&[kind], payload].concat().into()

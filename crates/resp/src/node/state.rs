@@ -129,7 +129,7 @@ impl RespNode {
     ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         let shares = MemoryShares::new(service.budget());
-        let has_other_nodes = service.is_replicated() || service.client_presence().is_some();
+        let has_other_nodes = service.is_replicated() || service.node_presence().is_some();
         let first_client_id = if has_other_nodes { rand::random_range(1..1 << 48) } else { 1 };
 
         Self {

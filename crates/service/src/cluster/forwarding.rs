@@ -1,7 +1,7 @@
 //! Lets a protocol send requests to other cluster nodes, and serve their requests.
 
 use bytes::Bytes;
-use kvstore_storage::{ClientPresence, ClusterNode, ForwardTopic, ForwardedRequest};
+use kvstore_storage::{ClusterNode, ForwardTopic, ForwardedRequest, NodePresence};
 use kvstore_structures::ServiceError;
 use tokio_util::sync::CancellationToken;
 
@@ -14,10 +14,10 @@ impl Service {
         self.store.cluster().is_some()
     }
 
-    /// See [`Store::client_presence`](kvstore_storage::Store::client_presence).
+    /// See [`Store::node_presence`](kvstore_storage::Store::node_presence).
     #[must_use]
-    pub fn client_presence(&self) -> Option<&dyn ClientPresence> {
-        self.store.client_presence()
+    pub fn node_presence(&self) -> Option<&dyn NodePresence> {
+        self.store.node_presence()
     }
 
     /// Returns whether this is a cluster node other than the leader.

@@ -22,6 +22,8 @@ pub enum ReadPool {
     Listing,
     /// A read that waits for the parts of collections.
     Parts,
+    /// A command that waits for the answers of other nodes.
+    OtherNodes,
 }
 
 pub(crate) struct ThreadPools {
@@ -32,6 +34,7 @@ pub(crate) struct ThreadPools {
     pub(crate) heavy_reads: ThreadPool,
     pub(crate) listings: ThreadPool,
     pub(crate) part_reads: ThreadPool,
+    pub(crate) node_requests: ThreadPool,
 }
 
 impl Default for ThreadPools {
@@ -44,6 +47,7 @@ impl Default for ThreadPools {
             // needs memory.
             heavy_reads: ThreadPool::for_reads(cores.max(HEAVY_READ_THREADS_MIN)),
             part_reads: ThreadPool::for_reads(TRANSACTION_THREADS),
+            node_requests: ThreadPool::for_reads(TRANSACTION_THREADS),
             listings: ThreadPool::for_reads(TRANSACTION_THREADS),
         }
     }

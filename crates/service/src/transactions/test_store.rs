@@ -7,10 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, ForwardTopic, ForwardedMerge,
-    ForwardedRequest, KeyTurn, LastWrites, Maintenance, MembershipChange, NO_LAST_WRITES,
-    ReservedRead, Shards, SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError,
-    StoreSnapshot, StoreStatus, SystemClock, WriteGate,
+    BusyKeys, ChangeFeed, ClusterNode, ForwardTopic, ForwardedMerge, ForwardedRequest, KeyTurn,
+    LastWrites, Maintenance, MembershipChange, NO_LAST_WRITES, NodePresence, ReservedRead, Shards,
+    SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    SystemClock, WriteGate,
 };
 use kvstore_types::{
     CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -176,7 +176,7 @@ impl Store for SteppedStore {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 

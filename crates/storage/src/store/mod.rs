@@ -8,13 +8,13 @@ pub(crate) mod archive;
 pub(crate) mod backing_store;
 pub(crate) mod cache_room;
 pub(crate) mod change_feed;
-pub(crate) mod client_presence;
 pub(crate) mod cluster;
 pub(crate) mod compaction;
 pub(crate) mod confirmed_time;
 pub(crate) mod key_turn;
 pub(crate) mod last_writes;
 pub(crate) mod maintenance;
+pub(crate) mod node_presence;
 pub(crate) mod shards;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -29,7 +29,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance, Shards,
+    BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NodePresence, Shards,
     SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus, error::StoreError,
     memory::budget::ReservedRead,
 };
@@ -237,9 +237,9 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the cluster operations, if this node is part of a cluster. This is cheap.
     fn cluster(&self) -> Option<&dyn ClusterNode>;
 
-    /// Returns the record of the nodes that have Redis clients, if nodes that cannot reach each
-    /// other may share this store. This is cheap.
-    fn client_presence(&self) -> Option<&dyn ClientPresence>;
+    /// Returns the record of the other nodes, if nodes that cannot reach each other may share this
+    /// store. This is cheap.
+    fn node_presence(&self) -> Option<&dyn NodePresence>;
 
     /// Returns the operations on the store's files, unless an external database keeps the data.
     fn maintenance(&self) -> Option<&dyn Maintenance>;

@@ -31,7 +31,6 @@ mod keys;
 mod limits;
 pub(crate) mod listings;
 mod many_keys;
-mod other_nodes;
 pub(crate) mod page_cache;
 mod part_cache;
 pub(crate) mod parts;
@@ -210,6 +209,14 @@ impl TransactionView {
         body: impl FnOnce() -> bytes::Bytes,
     ) -> Result<Vec<bytes::Bytes>, ViewError> {
         self.reader.broadcast(body)
+    }
+
+    /// Waits for work that does not use the view, such as a request to other nodes.
+    ///
+    /// # Errors
+    /// Fails like [`Self::require_thread`], without starting the work.
+    pub fn block_on<T>(&mut self, work: impl Future<Output = T>) -> Result<T, ViewError> {
+        self.reader.wait_for(async { Ok(work.await) })
     }
 
     /// Returns the result of a query of the store that becomes no condition of the commit.

@@ -10,8 +10,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
-    BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
-    NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
+    BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NO_LAST_WRITES,
+    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
     Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
@@ -258,7 +258,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 }

@@ -90,8 +90,26 @@ fn programs_in_php_run_unchanged() {
 }
 
 #[test]
+fn symfony_saves_no_tags_in_a_cache_that_could_evict_them() {
+    let (server, _dir) = start(&["--cache-prefix", "db1:"]);
+    run_script(None, &server, r#"php "$0/symfony_tags.php""#);
+}
+
+#[test]
+fn socket_io_runs_on_two_postgres_nodes() {
+    let database = TestDatabase::create();
+    let [first, second] = [(); 2].map(|()| database.start_node(&LISTEN));
+    let script = format!(
+        r#"cp "$0/two_nodes.test.mjs" .; OTHER_REDIS_URL=redis://127.0.0.1:{} node --test --test-force-exit two_nodes.test.mjs"#,
+        port(&second)
+    );
+    run_script(Some("redis-node"), &first, &script);
+}
+
+#[test]
 fn rails_cache_runs_unchanged() {
-    let (server, _dir) = start(&[]);
+    // This server protects database 0, which the cache uses and clears.
+    let (server, _dir) = crate::redis_protocol::flush::start(&[], None);
     run_script(
         None,
         &server,

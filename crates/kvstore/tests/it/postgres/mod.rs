@@ -18,5 +18,5 @@ mod pooler;
 mod routing_setting;
 mod serve;
 mod tls;
-mod upgrade;
+pub(crate) mod upgrade;
 mod web_roles;

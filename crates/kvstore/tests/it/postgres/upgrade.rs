@@ -76,7 +76,7 @@ pub(super) fn earlier_binary() -> Command {
     command
 }
 
-pub(super) fn serve_earlier(url: &str) -> Command {
+pub(crate) fn serve_earlier(url: &str) -> Command {
     let mut command = earlier_binary();
     command.args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.args(["--database-url", url]).args(LISTEN);

@@ -97,8 +97,8 @@ statements! {
     // The revision sequence
     last_revision, advance_revision, record_incarnation, skip_revisions,
 
-    // The nodes that have Redis clients
-    announce_clients, has_other_clients,
+    // The presence of nodes
+    announce_node, other_nodes,
 
     // Optional features
 }

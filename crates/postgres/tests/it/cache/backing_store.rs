@@ -14,10 +14,10 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    BackingStore, BusyKeys, CacheWriteGuard, ChangeFeed, ClientPresence, Clock, ClusterNode,
-    FIRST_EPOCH, Fence, FenceAgreement, FenceNode, FenceOperation, KeyTurn, LastWrites,
-    Maintenance, ManualClock, NO_LAST_WRITES, NodeId, ReservedRead, Shards, SkippedTime,
-    SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    BackingStore, BusyKeys, CacheWriteGuard, ChangeFeed, Clock, ClusterNode, FIRST_EPOCH, Fence,
+    FenceAgreement, FenceNode, FenceOperation, KeyTurn, LastWrites, Maintenance, ManualClock,
+    NO_LAST_WRITES, NodeId, NodePresence, ReservedRead, Shards, SkippedTime, SpaceClass, Store,
+    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -301,7 +301,7 @@ impl Store for MemoryBackingStore {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 

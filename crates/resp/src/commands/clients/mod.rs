@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvstore_service::AuthenticationFailure;
 use kvstore_types::Consistency;
 
-pub(super) use self::other_clients::check_only_node;
+pub(super) use self::other_clients::concerns_other_clients;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},

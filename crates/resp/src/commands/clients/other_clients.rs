@@ -1,5 +1,4 @@
-//! `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover all nodes of a cluster. Nodes on
-//! PostgreSQL cannot reach each other, so they refuse a command that may concern another one.
+//! `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover the connections of all nodes.
 
 use bytes::Bytes;
 use kvstore_service::Permission;
@@ -32,8 +31,8 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
         _ => return Err(SYNTAX),
     }
 
-    check_reach(context, &filter, "CLIENT LIST")?;
-    let others = context.view.broadcast(|| message(peer_message::LIST_CLIENTS, &filter))?;
+    let request = message(peer_message::LIST_CLIENTS, &filter);
+    let others = ask_about(context, &filter, "CLIENT LIST", request)?;
     let mut lines = context.node.list_clients(&filter);
     lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
     Ok(Reply::text(lines))
@@ -142,13 +141,13 @@ fn interrupt(
 ) -> Result<usize, CommandError> {
     context.view.caller().check(Permission::Admin)?;
     let is_kill = interruption == Interruption::Kill;
-    check_reach(context, filter, if is_kill { "CLIENT KILL" } else { "CLIENT UNBLOCK" })?;
+    let command = if is_kill { "CLIENT KILL" } else { "CLIENT UNBLOCK" };
 
     let kind = match filter.age_seconds_min {
         Some(_) => peer_message::INTERRUPT_CLIENTS_BY_AGE,
         None => peer_message::INTERRUPT_CLIENTS,
     };
-    let responses = context.view.broadcast(|| message(kind, &(filter, interruption)))?;
+    let responses = ask_about(context, filter, command, message(kind, &(filter, interruption)))?;
 
     let remote_counts =
         responses.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
@@ -170,13 +169,21 @@ fn interrupt(
     Ok(clients)
 }
 
-/// Fails if a filter may select connections that this node cannot reach.
-fn check_reach(
+/// Returns whether a `CLIENT` call is one of those in this module.
+pub(in crate::commands) fn concerns_other_clients(arguments: &[Bytes]) -> bool {
+    let subcommand = arguments.first().map(|name| keyword(name));
+    matches!(subcommand.as_deref(), Some("list" | "kill" | "unblock"))
+}
+
+/// Sends a request to the other nodes, unless the filter selects only connections of this one.
+fn ask_about(
     context: &mut CommandContext<'_>,
     filter: &ClientFilter,
     command: &str,
-) -> Result<(), CommandError> {
-    let clients = context.node.clients.lock();
+    request: Bytes,
+) -> Result<Vec<Bytes>, CommandError> {
+    let node = context.node;
+    let clients = node.clients.lock();
     let names_own_connections = match (&filter.ids, filter.address.as_deref()) {
         (Some(ids), _) => ids.iter().all(|id| clients.contains_key(&id.cast_unsigned())),
         (None, Some(address)) => clients.values().any(|client| client.address() == address),
@@ -184,23 +191,10 @@ fn check_reach(
     };
     drop(clients);
 
-    if names_own_connections { Ok(()) } else { check_only_node(context, command) }
-}
-
-/// Fails if another node on the same PostgreSQL database has Redis connections.
-pub(crate) fn check_only_node(
-    context: &mut CommandContext<'_>,
-    command: &str,
-) -> Result<(), CommandError> {
-    if !context.view.has_unreachable_clients()? {
-        return Ok(());
+    if names_own_connections || !node.may_have_other_nodes() {
+        return Ok(Vec::new());
     }
-
-    let text = format!(
-        "ERR {command} cannot cover the Redis clients of another node on this PostgreSQL database; \
-         send all Redis clients to one node"
-    );
-    Err(CommandError::over_limit("clients of other nodes", text))
+    context.view.block_on(node.ask_other_nodes(command, request))?
 }
 
 fn filter_by_type(filter: &mut ClientFilter, kind: &[u8]) -> Result<(), CommandError> {

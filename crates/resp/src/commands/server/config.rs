@@ -2,10 +2,11 @@
 //! few settings that they can change.
 
 use bytes::Bytes;
+use kvstore_service::RejectionReason;
 
-use super::check_server_permission;
+use super::{check_server_permission, eviction_policy};
 use crate::{
-    commands::{clients::check_only_node, options::counts::parse_count},
+    commands::options::counts::parse_count,
     data::glob::Glob,
     error::{CommandError, SYNTAX, display_bytes},
     handler::{
@@ -14,7 +15,7 @@ use crate::{
         subcommands::Subcommands,
     },
     limits::DATABASES,
-    node::{event_flags::EventFlags, peer_message},
+    node::{event_flags::EventFlags, peer_message, state::RespNode},
     protocol::reply::Reply,
 };
 
@@ -53,7 +54,7 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
 
     let slow_micros = context.node.service.slow_log_threshold_micros().cast_signed();
     let events = if context.node.service.has_change_feed() {
-        context.node.channels.event_flags.lock().to_string()
+        context.node.channels.event_flags().to_string()
     } else {
         String::new()
     };
@@ -68,7 +69,7 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
         ("appendonly", "yes".into()),
         ("appendfsync", "always".into()),
         ("maxmemory", "0".into()),
-        ("maxmemory-policy", "noeviction".into()),
+        ("maxmemory-policy", eviction_policy(context).into()),
         ("replica-read-only", "yes".into()),
         ("notify-keyspace-events", events),
         ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
@@ -80,6 +81,11 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
     Ok(Reply::Map(
         found.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]).collect(),
     ))
+}
+
+/// Returns whether a `CONFIG` call may change `notify-keyspace-events`.
+pub(crate) fn sets_event_flags(arguments: &[Bytes]) -> bool {
+    matches!(arguments, [_, name, _, ..] if keyword(name) == "notify-keyspace-events")
 }
 
 /// Implements `CONFIG SET notify-keyspace-events`. If the setting is repeated, the last value wins.
@@ -103,20 +109,42 @@ fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
          event class character. Use 'Ag$lshzxeKEtmdn'.",
     ))?;
 
-    context.node.service.check_change_feed()?;
-    let setting = &context.node.channels.event_flags;
-    let is_unchanged = *setting.lock() == flags;
-    if let Err(denied) = check_server_permission(context, "CONFIG SET") {
+    let node = context.node;
+    node.service.check_change_feed()?;
+    let is_unchanged = node.channels.event_flags() == flags;
+    match check_server_permission(context, "CONFIG SET") {
+        Ok(()) => context.view.block_on(share_event_flags(node, flags, is_unchanged))??,
         // Libraries send this command at startup, so any token may confirm the current setting.
-        return if is_unchanged { Ok(Reply::OK) } else { Err(denied) };
+        Err(_) if is_unchanged => {}
+        Err(denied) => return Err(denied),
     }
 
-    if !is_unchanged {
-        check_only_node(context, "CONFIG SET notify-keyspace-events")?;
-    }
-    context.view.broadcast(|| {
-        peer_message::encode(peer_message::EVENT_FLAGS, flags.to_string().as_bytes())
-    })?;
-    *setting.lock() = flags;
+    context.view.block_on(node.channels.set_event_flags(&node.service, flags))?;
     Ok(Reply::OK)
+}
+
+/// Applies the setting to the other nodes.
+async fn share_event_flags(
+    node: &RespNode,
+    flags: EventFlags,
+    is_unchanged: bool,
+) -> Result<(), CommandError> {
+    const COMMAND: &str = "CONFIG SET notify-keyspace-events";
+    let text = Bytes::from(flags.to_string());
+
+    if node.service.node_presence().is_some() {
+        if let Err(unreachable) = node.database_peers().await? {
+            return if is_unchanged { Ok(()) } else { Err(unreachable.refusal(COMMAND)) };
+        }
+
+        // A node reads this after it has announced itself, so it gets the entry or the request.
+        match node.service.store_event_flags(text.clone()).await {
+            // A library must be able to start while the database only serves reads.
+            Err(error) if error.reason() == Some(RejectionReason::DatabaseReadOnly) => {}
+            result => result?,
+        }
+    }
+
+    node.ask_other_nodes(COMMAND, peer_message::encode(peer_message::EVENT_FLAGS, &text)).await?;
+    Ok(())
 }

@@ -12,6 +12,7 @@ use kvstore_service::Permission;
 
 use super::options::{counts::parse_count, timeouts::parse_millis};
 use crate::{
+    data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{parse_integer, split},
@@ -19,6 +20,15 @@ use crate::{
     },
     protocol::reply::Reply,
 };
+
+/// Returns the `maxmemory-policy` that describes the client's database best. Libraries check it before
+/// they store keys that depend on each other, or that must not be lost.
+fn eviction_policy(context: &CommandContext<'_>) -> &'static str {
+    let mut prefixes = context.node.service.cache_prefixes().iter();
+    let has_cache =
+        prefixes.any(|prefix| DatabaseNumber::containing(prefix) == context.client.database);
+    if has_cache { "allkeys-lru" } else { "noeviction" }
+}
 
 pub(super) fn ping(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {

@@ -9,8 +9,8 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::Either;
 use kvstore_storage::{
-    Budget, BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
-    NO_LAST_WRITES, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead, Store,
+    Budget, BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NO_LAST_WRITES,
+    NodePresence, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead, Store,
     StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
@@ -303,7 +303,7 @@ impl Store for PausedStore {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 

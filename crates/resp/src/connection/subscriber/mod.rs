@@ -97,7 +97,8 @@ impl Subscriber {
         let without_publishers = self.ending_without_publishers();
 
         let pending = node.channels.start_delivery(session).await?;
-        let notifications = if names.iter().any(|name| is_notification_topic(name)) {
+        let wants_notifications = |name: &Bytes| node.channels.wants_notifications(kind, name);
+        let notifications = if names.iter().any(wants_notifications) {
             Some(node.channels.start_notifications(&node.service).await?)
         } else {
             None
@@ -111,7 +112,7 @@ impl Subscriber {
             let subscription =
                 self.add_subscription(context, client, socket, &pending, kind, &name);
             if let Some(task) = &notifications
-                && is_notification_topic(&name)
+                && wants_notifications(&name)
             {
                 subscription.notifications.get_or_init(|| Arc::clone(task));
             }

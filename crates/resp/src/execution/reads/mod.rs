@@ -65,7 +65,12 @@ impl Reader {
         }
         let view = self.view.as_mut().ok_or(ABANDONED)?;
 
-        let obstacle = match pool_for(slice.remaining_calls(), view) {
+        let obstacle = match pool_for(context.node, slice.remaining_calls(), view) {
+            // Such a command can have an effect, which must not depend on whether its client waits.
+            Some(pool @ ReadPool::OtherNodes) => {
+                is_disconnected = IGNORE_DISCONNECT;
+                ReadObstacle::NeedsThread(pool)
+            }
             Some(pool) => ReadObstacle::NeedsThread(pool),
             None => match context.session.read_inline(view, |view| slice.run(view, None)).await? {
                 InlineRead::Finished(output) => return Ok(output),
@@ -150,12 +155,18 @@ fn needs_key_estimate(node: &RespNode, caller: &Caller, call: &CommandCall) -> b
 
 /// Returns the thread pool that the commands need, or `None` if they can start on an async worker.
 fn pool_for<'a>(
+    node: &RespNode,
     calls: impl Iterator<Item = &'a CommandCall>,
     view: &TransactionView,
 ) -> Option<ReadPool> {
     // The estimated work of the commands that need their keys' whole values.
     let mut steps = 0;
     for call in calls {
+        if call.spec.options.asks_nodes.is_some_and(|asks_nodes| asks_nodes(&call.arguments))
+            && node.service.node_presence().is_some()
+        {
+            return Some(ReadPool::OtherNodes);
+        }
         if is_slow(call) {
             return Some(ReadPool::Listing);
         }

@@ -36,6 +36,7 @@ use crate::{
     },
 };
 
+pub(super) use self::registry::literal_start;
 pub(crate) use self::subscription::{CountedReceivers, NotificationTask, Subscription};
 pub(crate) use crate::node::subscriber_counts::SubscriptionKind;
 
@@ -57,7 +58,8 @@ pub(crate) struct Channels {
     pub(super) subscribing: RwLock<()>,
     /// The numbers of subscribers on the nodes of a cluster, or `None` outside a cluster.
     pub(crate) cluster: Option<SubscriberCounts>,
-    pub(crate) event_flags: Mutex<EventFlags>,
+    /// `None` until a client has set `notify-keyspace-events`.
+    pub(super) chosen_flags: Mutex<Option<EventFlags>>,
     pub(super) notification_task: Mutex<Weak<NotificationTask>>,
     budget: Budget,
     last_id: AtomicU64,
@@ -73,7 +75,7 @@ impl Channels {
         Self {
             registry: Mutex::default(),
             subscribing: RwLock::default(),
-            event_flags: Mutex::default(),
+            chosen_flags: Mutex::default(),
             notification_task: Mutex::default(),
             cluster,
             budget,
@@ -176,6 +178,10 @@ impl Channels {
 
     pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
         self.registry.lock().all().map(|subscription| subscription.connection).collect()
+    }
+
+    pub(super) fn pattern_subscriptions(&self) -> Vec<Arc<Subscription>> {
+        self.registry.lock().patterns.values().flat_map(HashMap::values).cloned().collect()
     }
 
     /// Disconnects the subscriptions that receive their keyspace notifications from `task`.

@@ -56,7 +56,7 @@ impl PatternIndex {
 }
 
 /// Returns bytes with which every match of a pattern starts.
-fn literal_start(pattern: &Bytes) -> Bytes {
+pub(in crate::node) fn literal_start(pattern: &Bytes) -> Bytes {
     let first_special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
     pattern.slice(..first_special.unwrap_or(pattern.len()))
 }

@@ -15,7 +15,7 @@ use crate::node::mailbox::{Mailbox, MessageRoute};
 pub(crate) struct Subscription {
     pub(super) id: u64,
     pub(super) connection: u64,
-    pub(super) mailbox: Arc<Mailbox>,
+    pub(in crate::node) mailbox: Arc<Mailbox>,
     pub(super) caller: Arc<Caller>,
     pub(crate) route: Arc<MessageRoute>,
     /// The subscription receives the messages after this revision.

@@ -71,6 +71,7 @@ impl Service {
             ReadPool::Heavy => &threads.heavy_reads,
             ReadPool::Listing => &threads.listings,
             ReadPool::Parts => &threads.part_reads,
+            ReadPool::OtherNodes => &threads.node_requests,
         };
         pool.acquire(Instant::now() + self.limits().time.lock_wait).await
     }

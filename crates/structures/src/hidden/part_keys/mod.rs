@@ -3,6 +3,7 @@
 //!
 //! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
+//! - `c` for the last value of `notify-keyspace-events` that a node on PostgreSQL has set,
 //! - `eTIMEHASH` for the [reminder](crate::collections::field_ttls::reminders) of a hash with field
 //!   TTLs,
 //! - `f` and `fd` for the [function libraries](crate::hidden::function_libraries) and their digest,
@@ -37,6 +38,7 @@ pub(crate) static AFTER_PARTS: LazyLock<Key> = LazyLock::new(|| key(&PREFIX.repl
 
 pub static LIBRARIES_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "f"].concat()));
 pub static LIBRARIES_DIGEST_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "fd"].concat()));
+pub static EVENT_FLAGS_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "c"].concat()));
 pub static REST_MARKER_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "mrest"].concat()));
 pub static REDIS_MARKER_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "mredis"].concat()));
 
@@ -148,9 +150,14 @@ pub fn reminder_key(due_ms: u64, key_hash: u128) -> Key {
     key(&text)
 }
 
+/// Returns the range of all reminders.
+pub fn reminder_keys() -> KeyRange {
+    KeyRange::prefix(&[PREFIX, "e"].concat())
+}
+
 /// Returns the range of the reminders that are due at this time.
 pub fn reminder_keys_until(now_ms: u64) -> KeyRange {
-    let all = KeyRange::prefix(&[PREFIX, "e"].concat());
+    let all = reminder_keys();
     // `up_to` fails only for a key before the range, and every reminder key is inside it.
     all.up_to(&reminder_key(now_ms, u128::MAX)).unwrap_or(all)
 }

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Budget, BusyKeys, ChangeFeed, ClientPresence, ClusterNode, KeyTurn, LastWrites, Maintenance,
-    ManualClock, NO_LAST_WRITES, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass,
+    Budget, BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, ManualClock,
+    NO_LAST_WRITES, NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass,
     Store, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
@@ -467,7 +467,7 @@ impl Store for StoreWithFault {
         None
     }
 
-    fn client_presence(&self) -> Option<&dyn ClientPresence> {
+    fn node_presence(&self) -> Option<&dyn NodePresence> {
         None
     }
 }

@@ -2,6 +2,8 @@
 
 mod channels;
 mod messages;
+mod patterns;
 mod postgres;
+mod postgres_clients;
 mod stored_keys;
 mod subscribing;

@@ -76,7 +76,12 @@ pub(crate) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut sections = vec![
         ("Server", server_section(node, now)),
         ("Clients", clients_section(node)),
-        ("Memory", memory_section() + &scripts_lines(node) + &cache_line(node)),
+        (
+            "Memory",
+            memory_section(super::eviction_policy(context))
+                + &scripts_lines(node)
+                + &cache_line(node),
+        ),
         ("Persistence", persistence_section(node, now)),
         ("Stats", stats_section(node) + &rate_lines(node)),
         ("Replication", replication_section(node)),

@@ -3,7 +3,7 @@
 /// The number of fields in `/proc/self/stat` between the program's name and its CPU times.
 const FIELDS_BEFORE_CPU_TIMES: usize = 11;
 
-pub(super) fn memory_section() -> String {
+pub(super) fn memory_section(policy: &str) -> String {
     let [memory, peak] = proc_bytes("/proc/self/status", ["VmRSS:", "VmHWM:"]);
     let [system] = proc_bytes("/proc/meminfo", ["MemTotal:"]);
 
@@ -17,7 +17,7 @@ pub(super) fn memory_section() -> String {
         sizes.map(|(name, bytes)| format!("{name}:{bytes}\n{name}_human:{}M\n", bytes >> 20));
     let percent_of_peak = 100.0 * memory as f64 / peak.max(1) as f64;
     format!(
-        "{}used_memory_peak_perc:{percent_of_peak:.2}%\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
+        "{}used_memory_peak_perc:{percent_of_peak:.2}%\nmaxmemory:0\nmaxmemory_policy:{policy}\n",
         lines.concat()
     )
 }

@@ -4,7 +4,7 @@ WITH clock AS (
     SELECT (extract(epoch FROM statement_timestamp()) * 1000000)::bigint AS now, set_config('synchronous_commit', 'off', true)
 ), chosen AS (
     SELECT name, value FROM kv_meta, clock
-    WHERE name = $1::text OR name LIKE 'redis_node:%' AND value - now NOT BETWEEN 0 AND $2::bigint
+    WHERE name = $1::text OR starts_with(name, $4::text) AND value - now NOT BETWEEN 0 AND $2::bigint
     ORDER BY name = $1 DESC LIMIT 1
 ), updated AS (
     UPDATE kv_meta SET name = $1, value = (SELECT now FROM clock) + $3::bigint
