@@ -189,6 +189,15 @@ pub(crate) const WATCH_FEED_EVENTS: usize = 1_000;
 
 /// A cache write waits for space at most this many times as long as a write may stay in the commit queue.
 pub(crate) const CACHE_QUEUE_WAITS_MAX: u32 = 6;
+/// The batches that wait for space in the cache may have this fraction of the memory budget. A request
+/// usually holds twice the size of its batch.
+pub(crate) const CACHE_WAITERS_MEMORY_DIVISOR: u64 = 4;
+/// How often a node on PostgreSQL tells the others that it shares their cache, and counts them.
+pub(crate) const CACHE_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+/// The estimated size of the key and the metadata of a hidden entry.
+pub(crate) const HIDDEN_ENTRY_BYTES: u64 = 128;
+/// The same for a consumer group, whose tables take about five hidden entries.
+pub(crate) const GROUP_OVERHEAD_BYTES: u64 = 5 * HIDDEN_ENTRY_BYTES;
 /// The cache may keep this much even if other data has taken its share, as long as the disk has space.
 pub(crate) const CACHE_BYTES_MIN: u64 = 16 << 20;
 /// Writes may exceed the cache's limit by at least this much before they wait.

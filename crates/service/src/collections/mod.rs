@@ -33,5 +33,8 @@ pub(crate) use self::{
         is_hash_head,
         listing::FieldTtlListing,
     },
-    garbage_collector::idle_rounds::{IdleRounds, RoundSummary},
+    garbage_collector::{
+        idle_rounds::{IdleRounds, RoundSummary},
+        round_timer::RoundTimer,
+    },
 };

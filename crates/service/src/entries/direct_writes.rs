@@ -69,7 +69,8 @@ impl Session<'_> {
         }
 
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
-        self.scheduler.write_ignoring_locks(&Arc::new(batch), claim).await?;
+        self.scheduler.admit_to_cache(&batch, claim).await?;
+        self.scheduler.write_admitted(&Arc::new(batch), claim).await?;
         Ok(true)
     }
 

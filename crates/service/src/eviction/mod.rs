@@ -8,15 +8,26 @@
 //!
 //! The limit is `--cache-max-mb`, or less if the disk requires it (`disk_share.rs`). Between two pages,
 //! the job *regulates* the writes. They may exceed the limit by a quarter, and beyond that, they advance
-//! in step with the pass.
+//! in step with the pass. A node counts only its own writes, so the nodes on PostgreSQL divide these
+//! allowances among them.
+//!
+//! A key counts with its hidden entries. The name record of an evicted key expires a moment later
+//! (`pages.rs`). After each pass, the job wakes the collectors of trees, names and reminders, which also
+//! find what expired, deleted and overwritten keys have left behind.
 
 mod ages;
 mod disk_share;
 mod pages;
+mod reminders;
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
-use kvstore_storage::{Maintenance, RejectionReason, job_health};
+use kvstore_storage::{
+    Maintenance, NodeRole, RejectionReason, job_health, limits::CLOCK_TOLERANCE_MICROS,
+};
 use kvstore_structures::ServiceError;
 use kvstore_types::{KeyRange, Projection, RangeQuery, Timestamp};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
@@ -32,8 +43,8 @@ use crate::{
     Service,
     admission::cache::{CacheGate, DELAYED_WRITES, NO_ROOM},
     limits::{
-        CACHE_BUSY_INTERVAL, CACHE_IDLE_INTERVAL, CACHE_PASS_REST_FACTOR, CACHE_SLACK_BYTES_MIN,
-        CACHE_WAKE_INTERVAL_MIN,
+        CACHE_BUSY_INTERVAL, CACHE_IDLE_INTERVAL, CACHE_PASS_REST_FACTOR, CACHE_PRESENCE_INTERVAL,
+        CACHE_SLACK_BYTES_MIN, CACHE_WAKE_INTERVAL_MIN,
     },
 };
 
@@ -65,15 +76,36 @@ impl Service {
         counter!(EVICTED_KEYS).increment(0);
         counter!(DELAYED_WRITES).increment(0);
 
+        let nodes = AtomicU64::new(1);
         let lead_whenever_possible = async {
             loop {
-                Eviction::new(self, gate).run_while_leading().await;
+                Eviction::new(self, gate, &nodes).run_while_leading().await;
                 stand_by(gate);
                 wait_for_writes(gate).await;
             }
         };
-        shutdown.run_until_cancelled(lead_whenever_possible).await;
+        let jobs = async {
+            tokio::join!(
+                lead_whenever_possible,
+                self.count_cache_nodes(&nodes),
+                self.run_reminder_collector(gate)
+            )
+        };
+        shutdown.run_until_cancelled(jobs).await;
         stand_by(gate);
+    }
+
+    /// Keeps `nodes` at the number of nodes that regulate their own writes to the same cache. The count
+    /// stays unchanged during an outage, which the store reports.
+    async fn count_cache_nodes(&self, nodes: &AtomicU64) {
+        let Some(presence) = self.store.node_presence() else { return };
+        loop {
+            let _ = presence.announce(NodeRole::Cache, true).await;
+            if let Ok(others) = presence.other_nodes(NodeRole::Cache).await {
+                nodes.store(1 + others.len() as u64, Ordering::Relaxed);
+            }
+            sleep(CACHE_PRESENCE_INTERVAL).await;
+        }
     }
 }
 
@@ -114,13 +146,15 @@ async fn wait_for_writes(gate: &CacheGate) {
 struct Measurement {
     ages: AgeHistogram,
     first_expiry: Option<Timestamp>,
-    has_trees: bool,
+    has_hidden_entries: bool,
 }
 
 /// The job's state for one period of leadership.
 struct Eviction<'a> {
     service: &'a Service,
     gate: &'a CacheGate,
+    /// The number of nodes that share the allowances.
+    nodes: &'a AtomicU64,
     disk: DiskShare,
     limit_bytes: u64,
     last: Option<Measurement>,
@@ -135,10 +169,11 @@ struct Eviction<'a> {
 }
 
 impl<'a> Eviction<'a> {
-    fn new(service: &'a Service, gate: &'a CacheGate) -> Self {
+    fn new(service: &'a Service, gate: &'a CacheGate, nodes: &'a AtomicU64) -> Self {
         Self {
             service,
             gate,
+            nodes,
             disk: DiskShare::default(),
             limit_bytes: 0,
             last: None,
@@ -174,7 +209,11 @@ impl<'a> Eviction<'a> {
     fn written_at_excess(&self, excess_bytes: u64) -> u64 {
         let measured_bytes = self.measured_bytes().unwrap_or(self.limit_bytes);
         let free_bytes = (self.limit_bytes + excess_bytes).saturating_sub(measured_bytes);
-        self.written_before.cache + free_bytes
+        self.written_before.cache + self.own_share(free_bytes)
+    }
+
+    fn own_share(&self, bytes: u64) -> u64 {
+        bytes.div_ceil(self.nodes.load(Ordering::Relaxed))
     }
 
     /// Returns the count of cache writes that makes a pass urgent. The margin keeps a cache that is just
@@ -215,8 +254,8 @@ impl<'a> Eviction<'a> {
         self.limit_bytes = grant.cache_bytes_max.min(chosen_bytes);
 
         let slack_bytes = (self.limit_bytes / 4).max(CACHE_SLACK_BYTES_MIN);
-        let size_max =
-            self.written_at_excess(slack_bytes) + self.read_bytes / READ_BYTES_PER_WRITTEN;
+        let size_max = self.written_at_excess(slack_bytes)
+            + self.own_share(self.read_bytes / READ_BYTES_PER_WRITTEN);
         let cache_max = size_max.min(grant.written_max.cache);
         let cache_wake_at = written.cache.midpoint(cache_max).min(self.next_pass_at());
         let durable_max = grant.written_max.durable;
@@ -247,14 +286,16 @@ impl<'a> Eviction<'a> {
         let written = written_bytes(self.gate);
         // The last measurement is dropped, because a pass that fails has outdated it.
         let result = self.scan().await;
-        self.last = None;
+        let previous = self.last.take();
         self.read_bytes = 0;
         self.evicted_bytes = 0;
         let measurement = result?;
 
-        // Evictions, overwrites and expiries of large collections free nothing without the collector.
-        if measurement.has_trees {
-            self.gate.wake_collector.notify_one();
+        // A key that has gone since the previous pass may have left hidden entries behind.
+        let has_new_parts = self.gate.has_new_parts.swap(false, Ordering::Relaxed);
+        let had_hidden_entries = previous.is_some_and(|previous| previous.has_hidden_entries);
+        if has_new_parts || had_hidden_entries || measurement.has_hidden_entries {
+            self.gate.wake_collectors.send_replace(());
         }
 
         self.last = Some(measurement);
@@ -270,7 +311,7 @@ impl<'a> Eviction<'a> {
             self.last.as_ref().filter(|last| last.ages.total_bytes() > self.limit_bytes);
         let mut cutoff = excessive.map(|last| last.ages.cutoff(kept_bytes));
         let ages = AgeHistogram::new(self.service.store_clock(), kept_bytes);
-        let mut measurement = Measurement { ages, first_expiry: None, has_trees: false };
+        let mut measurement = Measurement { ages, first_expiry: None, has_hidden_entries: false };
 
         for prefix in self.gate.settings.prefixes() {
             let range = KeyRange::prefix(prefix);
@@ -296,22 +337,24 @@ impl<'a> Eviction<'a> {
     /// Evicts the entries of a page that `cutoff` selects, and measures the others.
     async fn visit(
         &mut self,
-        CachePage { page, sizes, has_trees }: CachePage,
+        CachePage { page, sizes, has_hidden_entries }: CachePage,
         mut cutoff: Option<&mut AgeCutoff>,
         measurement: &mut Measurement,
     ) -> Result<(), ServiceError> {
         let mut victims = Vec::new();
         let mut victim_bytes = 0;
-        measurement.has_trees |= has_trees;
+        measurement.has_hidden_entries |= has_hidden_entries;
+        let now = self.service.store_clock();
 
         for (entry, bytes) in page.entries.into_iter().zip(sizes) {
             self.read_bytes += bytes;
             let header = entry.header;
-            if cutoff.as_mut().is_some_and(|cutoff| cutoff.selects(header.updated_at, bytes)) {
+            let written_at = plausible_time(header.updated_at, now);
+            if cutoff.as_mut().is_some_and(|cutoff| cutoff.selects(written_at, bytes)) {
                 victims.push(entry);
                 victim_bytes += bytes;
             } else {
-                measurement.ages.add(header.updated_at, bytes);
+                measurement.ages.add(written_at, bytes);
                 let expiries = measurement.first_expiry.into_iter().chain(header.expires_at);
                 measurement.first_expiry = expiries.min();
             }
@@ -326,9 +369,17 @@ impl<'a> Eviction<'a> {
             counter!(EVICTED_KEYS).increment(keys);
         };
         self.service.delete_unchanged(&victims, page.applied, count).await?;
+        self.service.expire_names_of(&victims).await;
         self.evicted_bytes += victim_bytes;
         Ok(())
     }
+}
+
+/// An entry from the future was written before the store clock was set back, so it is older than every
+/// entry that has been written since.
+fn plausible_time(updated_at: Timestamp, now: Timestamp) -> Timestamp {
+    let ahead_micros = updated_at.as_micros().saturating_sub(now.as_micros());
+    if ahead_micros > CLOCK_TOLERANCE_MICROS { Timestamp::ZERO } else { updated_at }
 }
 
 fn written_bytes(gate: &CacheGate) -> WrittenBytes {

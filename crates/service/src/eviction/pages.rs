@@ -2,25 +2,33 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use kvstore_storage::SpaceClass;
-use kvstore_structures::{CollectionSize, ServiceError, limits::RETAINED_READ_KEYS_MAX};
+use kvstore_structures::{
+    CollectionSize, ServiceError, limits::RETAINED_READ_KEYS_MAX, part_keys::name_record_key,
+    record_sizes,
+};
 use kvstore_types::{
-    CollectionKind, Consistency, Entry, Key, Page, RangeQuery, Revision, Timestamp, WriteBatch,
+    CollectionKind, Condition, Consistency, Edit, Entry, Expiry, Item, Key, Mutation, Page, Patch,
+    RangeQuery, Revision, Timestamp, Ttl, WriteBatch, limits::REDIS_NAME_BYTES_MAX,
+    redis_names::is_shortened,
 };
 
 use crate::{
     Service,
-    limits::{ELEMENT_INDEX_BYTES, ENTRY_OVERHEAD_BYTES, EVICTED_KEYS_MAX, PAGED_HEAD_BYTES_MAX},
+    limits::{
+        COLLECTED_NAMES_MAX, ELEMENT_INDEX_BYTES, ENTRY_OVERHEAD_BYTES, EVICTED_KEYS_MAX,
+        GROUP_OVERHEAD_BYTES, HIDDEN_ENTRY_BYTES, NAME_GRACE_SECONDS_MIN, PAGED_HEAD_BYTES_MAX,
+    },
     scheduler::writes::BatchWriteOutcome,
 };
 
 /// The headers of some entries.
 pub(super) struct CachePage {
     pub(super) page: Page,
-    /// The estimated size of each entry, including the elements of a collection.
+    /// The estimated size of each entry, including its hidden entries.
     pub(super) sizes: Vec<u64>,
-    /// Whether the page has a collection whose elements only the garbage collector deletes.
-    pub(super) has_trees: bool,
+    pub(super) has_hidden_entries: bool,
 }
 
 impl Service {
@@ -29,22 +37,78 @@ impl Service {
         query: &RangeQuery,
     ) -> Result<CachePage, ServiceError> {
         let page = self.store.read_range(query, Consistency::Linearizable).await?.value;
-        let mut sizes: Vec<u64> = page.entries.iter().map(own_bytes).collect();
-        let mut has_trees = false;
+        let hidden = self.hidden_bytes(&page.entries).await?;
+
+        let has_hidden_entries = hidden.iter().any(|bytes| *bytes > 0);
+        let sizes =
+            page.entries.iter().zip(hidden).map(|(entry, hidden)| own_bytes(entry) + hidden);
+        Ok(CachePage { sizes: sizes.collect(), page, has_hidden_entries })
+    }
+
+    /// Estimates the size of the hidden entries that belong to each key.
+    async fn hidden_bytes(&self, entries: &[Entry]) -> Result<Vec<u64>, ServiceError> {
+        let mut sizes = record_sizes(&*self.store, entries).await?;
+        for (entry, size) in entries.iter().zip(&mut sizes) {
+            let has_name_record = *size > 0;
+            if has_name_record {
+                *size += HIDDEN_ENTRY_BYTES;
+            }
+            // Only a hash that has field TTLs or is paged has the media type of a collection.
+            if CollectionKind::of(entry.media_type.as_ref()) == Some(CollectionKind::Hash) {
+                *size += back_reference_bytes(entry);
+            }
+        }
 
         let mut heads: Vec<(&Entry, &mut u64)> =
-            page.entries.iter().zip(&mut sizes).filter(|(entry, _)| may_be_paged(entry)).collect();
+            entries.iter().zip(&mut sizes).filter(|(entry, _)| may_be_paged(entry)).collect();
         for chunk in heads.chunks_mut(RETAINED_READ_KEYS_MAX) {
             let keys: Vec<Key> = chunk.iter().map(|(entry, _)| entry.key.clone()).collect();
             for ((_, size), head) in chunk.iter_mut().zip(self.read_retained_each(&keys).await?) {
                 // A head that cannot be read counts with its own size, and is evicted like any key.
-                if let Some(bytes) = head.ok().flatten().as_ref().and_then(tree_bytes) {
-                    **size += bytes;
-                    has_trees = true;
+                if let Ok(Some(head)) = head {
+                    **size += self.tree_bytes(&head).await.unwrap_or(0);
                 }
             }
         }
-        Ok(CachePage { page, sizes, has_trees })
+        Ok(sizes)
+    }
+
+    /// Estimates the size of the parts of a paged collection. Returns `None` for any other entry.
+    async fn tree_bytes(&self, head: &Entry) -> Option<u64> {
+        let size = CollectionSize::of_entry(head).filter(|size| size.is_paged)?;
+        let index_bytes = match CollectionKind::of(head.media_type.as_ref())? {
+            CollectionKind::List | CollectionKind::Stream => 0,
+            _ => size.length * ELEMENT_INDEX_BYTES,
+        };
+
+        let mut groups_bytes = 0;
+        if size.grouped_last_id.is_some() {
+            // The stream must stay evictable if its groups cannot be read.
+            groups_bytes = self
+                .groups_size(head)
+                .await
+                .map_or(0, |groups| groups.bytes + groups.groups * GROUP_OVERHEAD_BYTES);
+        }
+        Some(size.bytes + index_bytes + groups_bytes + back_reference_bytes(head))
+    }
+
+    /// Lets the name records of evicted keys expire. The notification of a delete still needs the name,
+    /// so a record stays for a few seconds. The name collector handles any record that this misses, but
+    /// it could fall behind the writes, which wait for this job.
+    pub(super) async fn expire_names_of(&self, evicted: &[Entry]) {
+        let shortened: Vec<&Key> = evicted
+            .iter()
+            .map(|entry| &entry.key)
+            .filter(|key| is_shortened(key.as_str()))
+            .collect();
+
+        for keys in shortened.chunks(COLLECTED_NAMES_MAX) {
+            let batches = keys.iter().filter_map(|key| expiring_name(key)).map(Arc::new);
+            join_all(batches.map(|batch| async move {
+                self.scheduler.write_ignoring_locks(&batch, SpaceClass::Removal).await.map(drop)
+            }))
+            .await;
+        }
     }
 
     /// Deletes those entries that are unchanged since they were listed at the revision `applied`, and
@@ -64,9 +128,9 @@ impl Service {
             let batch = WriteBatch::deleting_unchanged(page, Timestamp::ZERO)
                 .map_err(|_| ServiceError::unexpected_outcome())?;
 
-            // A transaction may hold the locks while it waits for this eviction. It validates its reads.
-            let claim = SpaceClass::Removal.into();
-            let outcome = self.scheduler.write_ignoring_locks(&Arc::new(batch), claim).await?;
+            // A slow transaction must not delay the eviction. It validates its reads.
+            let batch = Arc::new(batch);
+            let outcome = self.scheduler.write_ignoring_locks(&batch, SpaceClass::Removal).await?;
             let BatchWriteOutcome::ConditionFailed(mut failed) = outcome else {
                 count(entries.len() as u64);
                 continue;
@@ -96,14 +160,24 @@ fn may_be_paged(entry: &Entry) -> bool {
         && CollectionKind::of(entry.media_type.as_ref()).is_some()
 }
 
-/// Estimates the size of the parts of a paged collection. Returns `None` for any other entry.
-fn tree_bytes(head: &Entry) -> Option<u64> {
-    let size = CollectionSize::of_entry(head).filter(|size| size.is_paged)?;
-    let index_bytes = match CollectionKind::of(head.media_type.as_ref())? {
-        CollectionKind::List | CollectionKind::Stream => 0,
-        _ => size.length * ELEMENT_INDEX_BYTES,
+/// Estimates the size of a hidden entry whose value is the entry's key, such as an owner record.
+fn back_reference_bytes(entry: &Entry) -> u64 {
+    entry.key.as_bytes().len() as u64 + HIDDEN_ENTRY_BYTES
+}
+
+/// Returns the batch that gives a TTL to a key's name record, unless the key exists.
+fn expiring_name(key: &Key) -> Option<WriteBatch> {
+    let patch = Patch {
+        edit: Edit::Keep,
+        expiry: Expiry::Set(Ttl::from_seconds(NAME_GRACE_SECONDS_MIN).ok()),
+        // A record has the number of the database and the name.
+        value_bytes_max: 1 + REDIS_NAME_BYTES_MAX,
     };
-    Some(size.bytes + index_bytes)
+    let record =
+        Item { key: name_record_key(key), mutation: Mutation::Patch(patch), condition: None };
+    let guard =
+        Item { key: key.clone(), mutation: Mutation::Check, condition: Some(Condition::Absent) };
+    WriteBatch::new(vec![record, guard], None).ok()
 }
 
 #[cfg(test)]
@@ -111,7 +185,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use kvstore_storage::{Budget, SystemClock, TimeLimits};
-    use kvstore_types::{Item, KeyRange, Mutation};
+    use kvstore_types::KeyRange;
 
     use super::*;
     use crate::ServiceLimits;

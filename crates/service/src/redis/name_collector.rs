@@ -3,7 +3,8 @@
 //! The notification of a delete or an expiry still needs the name, so the collector gives the
 //! record a TTL instead of deleting it. The time for which the record then outlives its key is the
 //! *grace period*. That write requires that the key is still absent. If the key returns under its
-//! shortened name within the grace period, the next round removes the TTL.
+//! shortened name within the grace period, the next round removes the TTL. A key of the cache has the
+//! shortest grace period, because its record takes up the cache's space.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Service,
-    collections::{IdleRounds, RoundSummary},
+    collections::{IdleRounds, RoundSummary, RoundTimer},
     limits::{COLLECTED_NAMES_MAX, COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
 };
 
@@ -64,8 +65,9 @@ impl RecordUpdate {
 impl Service {
     pub(crate) async fn run_name_collector(&self) {
         let mut rounds = IdleRounds::default();
+        let mut timer = RoundTimer::new(self);
         loop {
-            sleep(self.scheduler.views.collections.collect_every).await;
+            timer.wait().await;
             let result = rounds.run_if_needed(self, self.collect_names()).await;
             job_health::record("delete the long names of deleted keys", &result);
         }
@@ -143,7 +145,12 @@ impl Service {
         name: LongName,
         entry: Option<Entry>,
     ) -> Result<bool, ServiceError> {
-        let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
+        let cache = self.scheduler.state.cache();
+        let is_cached = cache.is_some_and(|cache| cache.settings.covers(name.key.as_str()));
+        let grace_seconds =
+            if is_cached { NAME_GRACE_SECONDS_MIN } else { self.name_grace_seconds() };
+
+        let grace_end = self.store_clock().plus_seconds(grace_seconds);
         let (condition, ttl) = match RecordUpdate::choose(&record, entry, grace_end) {
             RecordUpdate::Nothing => return Ok(false),
             RecordUpdate::ExpireAt(time) => (Condition::Absent, Some(Ttl::until(time))),
@@ -159,7 +166,7 @@ impl Service {
         let batch = WriteBatch::new(vec![update, guard], None)
             .map_err(|_| ServiceError::unexpected_outcome())?;
 
-        self.scheduler.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal.into()).await?;
+        self.scheduler.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal).await?;
         Ok(true)
     }
 }

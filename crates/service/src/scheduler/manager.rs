@@ -3,7 +3,10 @@
 //! Transactions that arrive at the same time start together. No timer is involved: they start as
 //! soon as their async worker has no other ready task, so a single client does not wait.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
 
 use kvstore_storage::RejectionReason;
 use kvstore_structures::{Caller, ServiceError, TransactionView, ViewError, ViewSource};
@@ -16,11 +19,11 @@ use super::{
     spec::TransactionSpec,
     state::TransactionState,
     transaction::{
-        BoxedTransaction, GroupKind, LockGuard, SchedulingMode, Transaction, TransactionEnd,
-        TransactionWork,
+        AttemptOutcome, BoxedTransaction, GroupKind, LockGuard, SchedulingMode, Transaction,
+        TransactionEnd, TransactionWork,
     },
 };
-use crate::admission::low_space::LowSpacePolicy;
+use crate::admission::{cache::DelayedWrite, low_space::LowSpacePolicy};
 
 /// The result of a transaction's closure, or `None` if every attempt conflicted.
 type TransactionResult<T> = Result<Option<T>, ViewError>;
@@ -79,6 +82,28 @@ impl Scheduler {
         let guard = transaction.pass_locks_on();
         self.submit(transaction);
         guard.await.map_err(|_| RejectionReason::WriteQueueTimeout.into())
+    }
+
+    /// Lets a transaction wait for the cache without its locks, and then start again like a new one.
+    pub(super) fn resubmit_after_wait(
+        self: &Arc<Self>,
+        mut transaction: BoxedTransaction,
+        write: DelayedWrite,
+    ) {
+        let scheduler = Arc::clone(self);
+        tokio::spawn(async move {
+            let started = Instant::now();
+            match scheduler.state.wait_for_cache(write).await {
+                Ok(()) => {
+                    transaction.end_cache_wait(scheduler.state.locks.next_id(), started.elapsed());
+                    scheduler.submit(transaction);
+                }
+                Err(error) => {
+                    transaction
+                        .end_attempt(&AttemptOutcome::Failed(error.into()), GroupKind::Single);
+                }
+            }
+        });
     }
 
     pub(crate) fn is_any_locked<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> bool {

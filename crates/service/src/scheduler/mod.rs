@@ -34,6 +34,7 @@
 //! | `MissingLocks` | The transaction used an undeclared key that is locked. | Declare that key, and requeue. |
 //! | `Invalidated` | A guess was wrong, another transaction's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
 //! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread or would turn a small transaction into a bulk write. | Separate. |
+//! | `CacheFull` | The batch must wait for the eviction job (`admission/cache/`). | Separate. A single transaction gives up its locks, waits, and starts again. |
 //! | `Overdue` | The transaction has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
 //! | `Failed` | The transaction's own read failed on a thread. | Fail. |
 //! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined transactions that wrote nothing. |

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use kvstore_storage::{SpaceClass, StoreError, WriteGate};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError, WriteGate};
 use kvstore_types::{Mutation, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,10 @@ use super::{
     watched_keys::WatchedKeys,
 };
 use crate::{
-    admission::{cache::CacheGate, writer_markers::WriterMarkers},
+    admission::{
+        cache::{CacheGate, DelayedWrite},
+        writer_markers::WriterMarkers,
+    },
     limits::PLAIN_WRITE_WAIT_MS_MAX,
 };
 
@@ -58,6 +61,13 @@ impl TransactionState {
         self.cache.get()
     }
 
+    /// See [`CacheGate::wait`].
+    pub(super) async fn wait_for_cache(&self, write: DelayedWrite) -> Result<(), StoreError> {
+        let Some(cache) = self.cache() else { return Ok(()) };
+        let waited = self.closed.run_until_cancelled(cache.wait(write)).await;
+        waited.unwrap_or_else(|| Err(RejectionReason::ShuttingDown.into()))
+    }
+
     /// A write waits only for the transactions that hold its keys when it arrives, and a transaction
     /// conflicts only with the writes that arrived before it had its locks. Neither can starve. On a
     /// follower, that requires a turn (`group/turn.rs`).
@@ -88,15 +98,23 @@ impl WriteGate for TransactionState {
         batch: &Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Option<BoxFuture<'_, Result<(), StoreError>>> {
-        let room = self.cache().and_then(|cache| cache.admit(batch, class.into()));
-        let Some(room) = room else {
+        let mut delayed = None;
+        if let Some(cache) = self.cache() {
+            if self.lent.is_from_holder(batch) {
+                cache.count_batch(batch, class);
+            } else {
+                delayed = cache.admit_forwarded(batch, class);
+            }
+        }
+
+        let Some(delayed) = delayed else {
             let locks = self.wait_for_locks(batch)?;
             return Some(Box::pin(locks.map(Ok)));
         };
 
         let batch = Arc::clone(batch);
         Some(Box::pin(async move {
-            room.await?;
+            self.wait_for_cache(delayed).await?;
             if let Some(locks) = self.wait_for_locks(&batch) {
                 locks.await;
             }

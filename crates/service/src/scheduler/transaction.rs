@@ -21,7 +21,10 @@ use super::{
     key_locks::LockRequest,
     spec::{ReadRequirement, TransactionSpec},
 };
-use crate::limits::{GUESS_ALLOWANCES, INLINE_TIME_STEPS};
+use crate::{
+    admission::cache::DelayedWrite,
+    limits::{GUESS_ALLOWANCES, INLINE_TIME_STEPS},
+};
 
 pub(super) type BoxedTransaction = Box<Transaction<dyn TransactionWork>>;
 
@@ -41,6 +44,7 @@ pub(super) struct Transaction<W: ?Sized> {
     own_outcome: Option<AttemptOutcome>,
     /// If this is set, the transaction passes its locks on instead of executing.
     lock_owner: Option<oneshot::Sender<LockGuard>>,
+    has_waited_for_cache: bool,
     work: W,
 }
 
@@ -126,6 +130,8 @@ pub(super) enum AttemptOutcome {
     MissingLocks,
     /// The transactions cannot share a commit or a thread.
     CannotShare,
+    /// The group's batch must wait for the cache.
+    CacheFull(DelayedWrite),
     /// The transaction has passed its deadline for waiting and retrying.
     Overdue,
     /// An error that concerns only this transaction.
@@ -150,6 +156,8 @@ enum NextStep {
     /// Run with a commit of its own after the earlier transactions of the group. The group keeps
     /// all of its locks until then.
     RunOneByOne,
+    /// Give up the locks, wait for the cache, and start again.
+    WaitForCache(DelayedWrite),
 }
 
 impl<W> Transaction<W> {
@@ -167,6 +175,7 @@ impl<W> Transaction<W> {
             usage: KeyUsage::default(),
             own_outcome: None,
             lock_owner: None,
+            has_waited_for_cache: false,
             work,
         })
     }
@@ -292,6 +301,17 @@ impl Transaction<dyn TransactionWork> {
         self.spec.deadline = self.spec.deadline.map(|deadline| deadline + lost_time);
     }
 
+    pub(super) const fn has_waited_for_cache(&self) -> bool {
+        self.has_waited_for_cache
+    }
+
+    /// Gives the transaction a new place in the lock queue. The wait does not count against its deadline.
+    pub(super) fn end_cache_wait(&mut self, id: u64, waited: Duration) {
+        self.id = id;
+        self.has_waited_for_cache = true;
+        self.spec.deadline = self.spec.deadline.map(|deadline| deadline + waited);
+    }
+
     /// Returns whether the transaction leaves its group for a reason that says nothing about the data.
     pub(super) const fn leaves_without_result(&self) -> bool {
         use AttemptOutcome::{NeedsThread, Overdue, TooSlow};
@@ -350,6 +370,7 @@ impl Transaction<dyn TransactionWork> {
             NextStep::Retry => return Some(Continuation::Retry),
             NextStep::RunOneByOne => return Some(Continuation::RunOneByOne),
             NextStep::Split => return Some(Continuation::Split),
+            NextStep::WaitForCache(write) => return Some(Continuation::WaitForCache(write)),
             NextStep::Requeue(mode) => {
                 self.state.mode = mode;
                 return Some(Continuation::Requeue);
@@ -367,6 +388,7 @@ pub(super) enum Continuation {
     RunOneByOne,
     Split,
     Requeue,
+    WaitForCache(DelayedWrite),
 }
 
 impl LockRequest for BoxedTransaction {
@@ -416,7 +438,10 @@ fn next_step(outcome: &AttemptOutcome, transaction: RetryState, group: GroupKind
             Thread | Alone => NextStep::Requeue(Alone),
         },
         AttemptOutcome::MissingLocks => NextStep::Requeue(transaction.mode),
-        AttemptOutcome::CannotShare => match group {
+        AttemptOutcome::CacheFull(write) if group == GroupKind::Single => {
+            NextStep::WaitForCache(*write)
+        }
+        AttemptOutcome::CannotShare | AttemptOutcome::CacheFull(_) => match group {
             GroupKind::Combined => NextStep::Split,
             GroupKind::Queued | GroupKind::Single => NextStep::RunOneByOne,
         },
@@ -487,6 +512,7 @@ mod tests {
             (TooSlow, requeue([Thread, Thread, Alone, Alone])),
             (MissingLocks, requeue([Quick, Trial, Thread, Alone])),
             (CannotShare, ["RunOneByOne", "RunOneByOne", "Split"]),
+            (CacheFull(DelayedWrite::default()), ["WaitForCache", "RunOneByOne", "Split"]),
             (Overdue, [["Fail", "GiveUp", "GiveUp"][transaction.conflicts as usize]; 3]),
         ];
         let separate = ["Fail", "RunOneByOne", "Split"];

@@ -23,23 +23,44 @@ impl Scheduler {
         batch: &Arc<WriteBatch>,
         class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
+        self.admit_to_cache(batch, class.into()).await?;
         if let Some(wait) = self.state.wait_for_locks(batch) {
             wait.await;
         }
-        self.write_ignoring_locks(batch, class.into()).await
+        self.write_admitted(batch, class.into()).await
     }
 
-    /// Writes a batch whose key locks the caller holds or has checked. `claim` matters only if the
-    /// store is low on disk space or the cache is full.
+    /// Writes a batch without any wait, because the caller holds its key locks or only removes data.
     pub(crate) async fn write_ignoring_locks(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        if let Some(cache) = self.state.cache() {
+            cache.count_batch(batch, class);
+        }
+        self.write_admitted(batch, class.into()).await
+    }
+
+    /// Waits until the cache has space for a batch, if that is needed. The caller must hold no lock.
+    #[inline]
+    pub(crate) async fn admit_to_cache(
+        &self,
+        batch: &WriteBatch,
+        claim: SpaceClaim,
+    ) -> Result<(), ServiceError> {
+        if let Some(delayed) = self.state.cache().and_then(|cache| cache.admit(batch, claim)) {
+            Box::pin(self.state.wait_for_cache(delayed)).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a batch that the cache has counted. `claim` matters only if the store is low on disk space.
+    pub(crate) async fn write_admitted(
         &self,
         batch: &Arc<WriteBatch>,
         claim: SpaceClaim,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        if let Some(room) = self.state.cache().and_then(|cache| cache.admit(batch, claim)) {
-            room.await?;
-        }
-
         if self.state.writers.needs_check(batch, claim.class) {
             Box::pin(self.state.writers.mark_if_empty(&*self.views.store)).await?;
         }

@@ -24,7 +24,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     OtherNodes, SlowLog, SlowRequest, TokenCache,
     admission::{
-        backup_limiter::BackupLimiter, cache::CacheGate, load::NodeLoad, uploads::Uploads,
+        backup_limiter::BackupLimiter,
+        cache::{CacheGate, waiting_room::WaitingRoom},
+        load::NodeLoad,
+        uploads::Uploads,
     },
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     monitoring::backup_tracker::BackupTracker,
@@ -133,7 +136,9 @@ impl Service {
     /// Declares the keys that are evicted. Each prefix must pass [`crate::check_cache_prefix`].
     #[must_use]
     pub fn with_cache(self, settings: CacheSettings) -> Self {
-        self.scheduler.state.set_cache(CacheGate::new(settings, self.limits.time.queue_wait));
+        let waiting_room = WaitingRoom::new(self.budget().clone(), self.limits.requests_max);
+        let gate = CacheGate::new(settings, waiting_room, self.limits.time.queue_wait);
+        self.scheduler.state.set_cache(gate);
         self
     }
 

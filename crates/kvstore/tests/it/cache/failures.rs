@@ -1,16 +1,20 @@
-//! Tests a cache whose nodes are killed, or disagree about it.
+//! Tests a cache whose nodes are killed, have a wrong clock, share it, or disagree about it.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
+use kvstore_testkit::Faults;
+use tempfile::TempDir;
+
 use super::{KIB, MIB, count, key, metric, set, write};
 use crate::support::{
+    backend::TestDatabase,
     cluster_nodes::{TestCluster, wait_for_leader},
     noise::noise,
     resp_client::{LISTEN, RespClient, port},
-    running::eventually,
+    running::{ServerProcess, eventually, kvstore},
 };
 
 const CACHE: [&str; 4] = ["--cache-prefix", "cache:", "--cache-max-mb", "2"];
@@ -119,4 +123,69 @@ fn leader_decides_and_health_names_the_node_that_disagrees() {
     cluster.start_with(follower, &flags);
     cluster.put(follower, "ready");
     eventually("the nodes agree", || cluster.server(leader).health("/status") == "healthy");
+}
+
+#[test]
+fn keys_from_before_a_corrected_clock_are_evicted_first() {
+    let dir = TempDir::new().unwrap();
+    let faults = Faults::new(dir.path(), "all");
+    let start = || {
+        let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+        command
+            .arg(dir.path().join("data"))
+            .args(LISTEN)
+            .args(CACHE)
+            .envs(faults.environment().unwrap());
+        ServerProcess::start_command(command)
+    };
+
+    let server = start();
+    RespClient::connect(&server).query("SET started 1");
+    server.stop();
+
+    faults.shift_clock(86_400);
+    let server = start();
+    write(&mut RespClient::connect(&server), "cache:old:", 0..200, 8 * KIB);
+    server.stop();
+
+    faults.shift_clock(0);
+    let server = start();
+    let mut wire = RespClient::connect(&server);
+    write(&mut wire, "cache:new:", 0..800, 8 * KIB);
+    eventually("the old keys are gone", || count(&mut wire, "cache:old:", 0..200) == 0);
+    assert_eq!(count(&mut wire, "cache:new:", 700..800), 100);
+}
+
+#[test]
+fn nodes_on_postgres_share_the_space_above_the_limit() {
+    const NODES: usize = 4;
+    let database = TestDatabase::create();
+    let flags = [&LISTEN[..], &["--cache-prefix", "cache:", "--cache-max-mb", "8"]].concat();
+    let nodes = [(); NODES].map(|()| database.start_node(&flags));
+
+    // A node counts the others right after it has announced itself.
+    let announced =
+        || database.sql("SELECT min(value) FROM kv_meta WHERE name LIKE 'cache_node:%'");
+    for _ in 0..2 {
+        let last = announced();
+        eventually("all nodes announce themselves again", || {
+            announced() != last || last.trim().is_empty()
+        });
+    }
+
+    let mut largest = 0;
+    thread::scope(|scope| {
+        let writers = nodes.iter().zip(0..NODES).map(|(node, number)| {
+            let prefix = format!("cache:{number}:");
+            scope.spawn(move || write(&mut RespClient::connect(node), &prefix, 0..400, 32 * KIB))
+        });
+        let writers: Vec<_> = writers.collect();
+
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            let rows: usize = database.sql("SELECT count(value) FROM kv").trim().parse().unwrap();
+            largest = largest.max(rows * 32 * KIB);
+        }
+    });
+    // Each node may also finish one pipeline that it has begun.
+    assert!(largest <= 8 * MIB * 5 / 4 + MIB + NODES * 256 * KIB, "{largest} bytes");
 }

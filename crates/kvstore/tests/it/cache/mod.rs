@@ -2,8 +2,10 @@
 
 mod deployments;
 mod failures;
+mod hidden_entries;
 mod settings;
 pub(crate) mod volumes;
+mod waiting;
 
 use std::ops::Range;
 

@@ -86,12 +86,51 @@ fn no_command_makes_keys_evictable() {
             let reply = wire.query(&format!("CONFIG SET {setting}"));
             assert!(reply.starts_with("-ERR") && reply.contains("--cache-prefix"), "{reply}");
         }
-        // Job queues check this, and their keys are never evicted.
-        assert_eq!(wire.query("CONFIG GET maxmemory-policy"), "[maxmemory-policy noeviction]");
+        // Job queues check this, and the keys of their database are never evicted.
+        let replies = wire.query("SELECT 3; CONFIG GET maxmemory-policy");
+        assert_eq!(replies, "+OK; [maxmemory-policy noeviction]");
     }
 
     let subscribe = |server| RespClient::connect(server).query("SUBSCRIBE __keyevent@1__:evicted");
     assert!(subscribe(&plain).starts_with("[subscribe"));
     assert!(subscribe(&cached).contains("never sent"));
     assert_eq!(plain.metric("kvstore_evictable_limit_bytes"), None);
+}
+
+#[test]
+fn only_a_database_with_a_cache_prefix_reports_an_evicting_policy() {
+    for (prefixes, evicting) in
+        [("db1:,db12:pages:", &[1, 12][..]), ("pages/", &[0]), ("dbx", &[0])]
+    {
+        let (server, _dir) = start(&["--cache-prefix", prefixes]);
+        let mut wire = RespClient::connect(&server);
+
+        for database in 0..16 {
+            let policy = if evicting.contains(&database) { "allkeys-lru" } else { "noeviction" };
+            let replies =
+                wire.query(&format!("SELECT {database}; CONFIG GET maxmemory-policy; INFO memory"));
+            assert!(
+                replies.contains(&format!("[maxmemory-policy {policy}]")),
+                "{database}: {replies}"
+            );
+            assert!(
+                replies.contains(&format!("maxmemory_policy:{policy}\r\n")),
+                "{database}: {replies}"
+            );
+        }
+    }
+}
+
+#[test]
+fn manual_gives_caches_and_queues_different_databases() {
+    let page = |name: &str| {
+        std::fs::read_to_string(format!("{}/../../docs/guides/{name}", env!("CARGO_MANIFEST_DIR")))
+            .unwrap()
+    };
+    assert!(page("redis.md").contains("--cache-prefix db1:"));
+
+    let queues = page("job-queues.md");
+    for database_1 in ["6379/1", "db: 1", "dbindex=1", "db1:", "database 1"] {
+        assert!(!queues.contains(database_1), "the guide to job queues has {database_1:?}");
+    }
 }

@@ -11,6 +11,8 @@ pub(super) struct BatchLoad {
     pub(super) cache_bytes: u64,
     pub(super) durable_bytes: u64,
     pub(super) has_cache_keys: bool,
+    /// Whether the batch stores hidden entries that may belong to the cache.
+    pub(super) has_cache_parts: bool,
     /// Whether the batch writes, deletes or checks a key outside the cache.
     pub(super) has_durable_keys: bool,
 }
@@ -40,6 +42,7 @@ impl BatchLoad {
         // because they only need to be upper bounds.
         if load.cache_bytes > 0 {
             load.cache_bytes += part_bytes;
+            load.has_cache_parts = part_bytes > 0;
         }
         if load.cache_bytes == 0 || load.durable_bytes > 0 {
             load.durable_bytes += part_bytes;

@@ -8,6 +8,7 @@
 
 mod dead_trees;
 pub(super) mod idle_rounds;
+pub(super) mod round_timer;
 mod tree_deletion;
 
 use futures_util::{StreamExt as _, stream};
@@ -15,11 +16,12 @@ use kvstore_storage::{StoreError, job_health};
 use kvstore_structures::{ServiceError, limits::RETAINED_READ_KEYS_MAX, part_keys::owner_keys};
 use kvstore_types::{Consistency, Entry, Key, RangeQuery};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::{
     dead_trees::OwnerRecord,
     idle_rounds::{IdleRounds, RoundSummary},
+    round_timer::RoundTimer,
     tree_deletion::DELETED_PARTS,
 };
 use crate::{
@@ -66,18 +68,11 @@ impl Service {
         gauge!(BACKLOG).set(0);
 
         let mut rounds = IdleRounds::default();
+        let mut timer = RoundTimer::new(self);
         loop {
-            self.wait_for_collector_round().await;
+            timer.wait().await;
             let round = self.run_collector_round(COLLECTOR_REST_FACTOR);
             job_health::record(JOB, &rounds.run_if_needed(self, round).await);
-        }
-    }
-
-    async fn wait_for_collector_round(&self) {
-        let interval = self.scheduler.views.collections.collect_every;
-        match self.scheduler.state.cache() {
-            Some(cache) => drop(timeout(interval, cache.wake_collector.notified()).await),
-            None => sleep(interval).await,
         }
     }
 

@@ -85,7 +85,7 @@ impl Service {
         }
 
         let merged_batch = Arc::new(with_items(batch, merged.items)?);
-        match self.scheduler.write_ignoring_locks(&merged_batch, class.into()).await? {
+        match self.scheduler.write_ignoring_locks(&merged_batch, class).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 report_documents(&mut applied, batch, merged.documents);
                 Ok(MergeAttempt::Finished(BatchWriteOutcome::Applied(applied)))

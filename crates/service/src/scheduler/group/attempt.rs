@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Instant};
 
 use foldhash::HashSet;
-use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_storage::RejectionReason;
 use kvstore_structures::{
     Caller, CheckedPages, EarlierReads, PendingCommit, ReadBarrier, ServiceError, TransactionView,
     read_concurrently,
@@ -22,7 +22,7 @@ use super::{
     pipeline_reads::read_limited,
 };
 use crate::{
-    admission::{large_reads::classify_read_error, low_space::SpaceClaim},
+    admission::{cache::DelayedWrite, large_reads::classify_read_error},
     scheduler::{
         key_locks::LockRequest,
         spec::ReadRequirement,
@@ -54,6 +54,8 @@ pub(super) enum Verdict {
     /// Nothing was written, and some transactions have failed. The other transactions must run
     /// again.
     SomeTransactionsFailed,
+    /// The batch was not submitted, because it must wait for the cache.
+    Delayed(DelayedWrite),
 }
 
 impl TransactionGroup {
@@ -317,6 +319,7 @@ impl TransactionGroup {
                 Ok(AttemptOutcome::Committed)
             }
             Verdict::SomeTransactionsFailed => Ok(AttemptOutcome::Invalidated),
+            Verdict::Delayed(write) => Ok(AttemptOutcome::CacheFull(write)),
             Verdict::KeysChanged(keys) => {
                 for transaction in &mut self.transactions {
                     transaction.count_conflict(&keys);
@@ -337,10 +340,13 @@ impl TransactionGroup {
         pages: CheckedPages,
     ) -> Result<Verdict, ServiceError> {
         let claim = self.space_claim(&batch);
+        if let Some(write) = self.admit_to_cache(&batch, claim) {
+            return Ok(Verdict::Delayed(write));
+        }
         let batch = self.complete_batch(batch);
 
         let started = batch.has_successor().then(Instant::now);
-        let result = self.scheduler.write_ignoring_locks(&batch, claim).await;
+        let result = self.scheduler.write_admitted(&batch, claim).await;
         if let Some(started) = started
             && let Some(handover) = &mut self.handover
         {
@@ -366,15 +372,6 @@ impl TransactionGroup {
             }
             Err(error) => self.handle_write_error(error),
         }
-    }
-
-    /// Returns the terms on which the batch may be written if disk space is low.
-    fn space_claim(&self, batch: &WriteBatch) -> SpaceClaim {
-        // On a nearly full disk, a batch can be accepted because of what it does, such as a pop.
-        // That must not apply to unrelated writes, or a push would be accepted along with the pop.
-        let is_divisible = self.kind != GroupKind::Single
-            || self.transactions.iter().any(|transaction| transaction.spec().is_divisible);
-        SpaceClaim { class: space_class(&self.transactions, batch), is_divisible }
     }
 
     /// Marks the batch if another group is likely to follow, and adds the receipts of the
@@ -487,23 +484,4 @@ fn execute_all(
 
 fn only_checks(batch: &WriteBatch) -> bool {
     batch.items().iter().all(|item| item.mutation == Mutation::Check)
-}
-
-/// Returns the class to which every transaction that contributes to the batch is entitled. The class
-/// decides whether the batch is accepted on a nearly full disk, where `Ordinary` writes stop first.
-fn space_class(transactions: &[BoxedTransaction], batch: &WriteBatch) -> SpaceClass {
-    let mut adding_transactions = transactions
-        .iter()
-        .filter(|transaction| transaction.usage().writes > 0 && !transaction.usage().only_removes)
-        .peekable();
-
-    if adding_transactions.peek().is_none() {
-        SpaceClass::Removal
-    } else if adding_transactions
-        .all(|transaction| transaction.spec().caller.space_class(batch) == SpaceClass::Reserve)
-    {
-        SpaceClass::Reserve
-    } else {
-        SpaceClass::Ordinary
-    }
 }

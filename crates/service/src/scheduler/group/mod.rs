@@ -15,6 +15,7 @@ mod held_locks;
 mod lock_queue;
 mod pipeline_reads;
 mod read_only;
+mod space;
 mod turn;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
@@ -210,6 +211,9 @@ impl TransactionGroup {
                 Some(Continuation::RunOneByOne) => self.one_by_one.push_back(transaction),
                 Some(Continuation::Split) => to_new_groups.push(transaction),
                 Some(Continuation::Requeue) => to_lock_queue.push(transaction),
+                Some(Continuation::WaitForCache(write)) => {
+                    self.scheduler.resubmit_after_wait(transaction, write);
+                }
             }
         }
 
