@@ -143,6 +143,8 @@ impl Client {
             .connect_timeout(options.timeout.min(Duration::from_millis(CLIENT_CONNECT_MS_MAX)))
             .read_timeout(options.timeout)
             .pool_idle_timeout(Duration::from_millis(CLIENT_IDLE_MS_MAX))
+            // A proxy such as nginx may add a header whose value spans several lines.
+            .http1_allow_obsolete_multiline_headers_in_responses(true)
             // Do not follow redirects, which could send a write and the token to an unintended
             // host.
             .redirect(reqwest::redirect::Policy::none())

@@ -18,6 +18,8 @@ pub(super) fn build_client(url: &str, settings: &AwsSettings) -> Result<Client, 
         .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+        // A proxy such as nginx may add a header whose value spans several lines.
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
         // Do not follow redirects, which could send data to a host that the operator did not
         // configure.
         .redirect(reqwest::redirect::Policy::none())

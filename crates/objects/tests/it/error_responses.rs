@@ -40,6 +40,18 @@ fn malformed() -> MockResponse {
 }
 
 #[tokio::test]
+async fn folded_header_of_a_proxy_is_not_an_error() {
+    for policy in ["default-src 'self';\r\n\timg-src *", "default-src 'self';\n    img-src *"] {
+        let response =
+            MockResponse::new(200, EMPTY_LISTING).with_header("content-security-policy", policy);
+        let mock = StorageProxy::mock(move |_| response.clone()).unwrap();
+
+        let listing = in_region(&mock, "us-east-1").list_with_delimiter(None).await;
+        assert!(listing.expect(policy).objects.is_empty());
+    }
+}
+
+#[tokio::test]
 async fn missing_bucket_is_not_reported_as_missing_object() {
     let moto = Moto::shared().unwrap();
     let store = open_store("s3://my-bukcet/orders", &moto.variables());
