@@ -18,13 +18,6 @@ const OPTION_COLLECT_INTERVAL: c_int = 34;
 const COLLECT_INTERVAL_NORMAL: c_long = 10_000;
 const COLLECT_INTERVAL_SHORT: c_long = 1_000;
 
-/// The value of `mi_option_page_reclaim_on_free`.
-const OPTION_RECLAIM_ON_FREE: c_int = 35;
-/// A thread takes back a page that it has filled when it frees a block there.
-const RECLAIM_OWN_PAGES: c_long = 0;
-/// No thread takes a full page back, so any thread can release the page once it is empty.
-const RECLAIM_NEVER: c_long = -1;
-
 /// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
 /// keep an entire 2 MiB huge page resident.
 const OPTION_ALLOW_THP: c_int = 43;
@@ -72,16 +65,11 @@ pub(super) fn release_freed_memory() {
 /// Makes each thread release the pages that other threads have emptied soon, at the cost of speed.
 pub(super) fn release_empty_pages_early() {
     mi_option_set_default(OPTION_COLLECT_INTERVAL, COLLECT_INTERVAL_SHORT);
-    mi_option_set_default(OPTION_RECLAIM_ON_FREE, RECLAIM_NEVER);
 }
 
 /// Restores the default, with which each thread keeps its empty pages for a long time.
-///
-/// mimalloc copies `OPTION_RECLAIM_ON_FREE` when a thread creates its heap. Changing that option
-/// therefore affects only new threads, and a thread keeps its setting for as long as it runs.
 pub(super) fn keep_empty_pages() {
     mi_option_set_default(OPTION_COLLECT_INTERVAL, COLLECT_INTERVAL_NORMAL);
-    mi_option_set_default(OPTION_RECLAIM_ON_FREE, RECLAIM_OWN_PAGES);
 }
 
 #[cfg(test)]
@@ -113,7 +101,6 @@ mod tests {
             (1_000, 2)
         );
         assert_eq!(mi_option_get(OPTION_COLLECT_INTERVAL), 10_000);
-        assert_eq!(mi_option_get(OPTION_RECLAIM_ON_FREE), 0);
 
         configure();
         assert_eq!((mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)), (10, 0));
