@@ -43,7 +43,7 @@ pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
 pub use open::{
     open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine,
-    open_memory_with_budget,
+    open_memory_with_budget, open_memory_with_restarts,
 };
 pub use read_tier::ReadTier;
 pub use restore::{

@@ -76,6 +76,10 @@ pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
 /// from the time. It also skips a random number of revisions below this one. This number is more
 /// than the original store would use in half a year at 50,000 batches per second.
 pub(crate) const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
+/// The bound of the random number of revisions that a single node skips after a start, if it cannot
+/// derive its next revision from the time. A million such starts use half of the revisions between
+/// [`TIME_REVISION_MAX`] and 2^53.
+pub(crate) const STARTUP_REVISIONS_SKIPPED_MAX: u64 = 1 << 32;
 /// The highest revision that is derived from the time, which a correct clock reaches in 2112. It is
 /// half of the range in which JSON numbers are exact.
 pub(crate) const TIME_REVISION_MAX: u64 = 1 << 52;

@@ -29,7 +29,7 @@ pub fn open_embedded_on<T: StorageEngine>(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    let engine = DurableEngine::<T>::open(config)?;
+    let engine = DurableEngine::<T>::open_single_node(config, Arc::clone(&clock))?;
     let store = EmbeddedStore::start(engine, clock, config.reclaim_interval)
         .map_err(|error| OpenError::Other(error.to_string()))?;
     Ok(store)
@@ -58,6 +58,20 @@ pub fn open_memory_with_budget(
 ) -> std::io::Result<Arc<dyn Store>> {
     let store = EmbeddedStore::start(MemoryEngine::with_budget(budget), clock, None)?;
     Ok(store)
+}
+
+/// Like [`open_memory`], but also returns a function that makes the next write jump to the time, as
+/// it does after the restart of a single node.
+///
+/// # Errors
+/// Fails if a thread cannot be spawned.
+pub fn open_memory_with_restarts(
+    clock: Arc<dyn Clock>,
+) -> std::io::Result<(Arc<dyn Store>, impl Fn())> {
+    let store = EmbeddedStore::start(MemoryEngine::default(), clock, None)?;
+    let engine = store.engine();
+    let store: Arc<dyn Store> = store;
+    Ok((store, move || engine.restart()))
 }
 
 /// Opens or creates the engine in a data directory without a committer, for the engine conformance

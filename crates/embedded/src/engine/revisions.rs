@@ -6,6 +6,9 @@
 //! revisions per second, so this exceeds every revision that an earlier store has issued. If the
 //! clock is evidently wrong, the store instead skips a large, random number of revisions.
 //!
+//! A single node also jumps after every start, because it cannot tell whether its data directory has
+//! been replaced by an older copy, such as a volume snapshot.
+//!
 //! Only the node that evaluates a write chooses its revision. Replicas and replays take the revision
 //! from the log, so they agree regardless of their clocks and versions.
 
@@ -13,7 +16,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use kvstore_types::{RESTORED_NUMBER_MAX, Revision, Timestamp};
 
-use crate::limits::{RESTORED_REVISIONS_SKIPPED, TIME_REVISION_MAX};
+use crate::limits::{RESTORED_REVISIONS_SKIPPED, STARTUP_REVISIONS_SKIPPED_MAX, TIME_REVISION_MAX};
 
 /// The name of the metadata that holds the store's revision after its latest restore batch, in
 /// big-endian order. Earlier versions store it without interpreting it.
@@ -23,19 +26,36 @@ pub(super) const IMPORTED_META_KEY: &str = "imported_revision";
 /// revision that this store knows of.
 #[must_use]
 pub fn unused_revision(highest: Revision, now: Timestamp) -> Revision {
-    let micros = u64::try_from(now.as_micros()).unwrap_or(0);
+    time_revision(highest, now).unwrap_or_else(|| {
+        skip(highest, RESTORED_REVISIONS_SKIPPED + random_below(RESTORED_REVISIONS_SKIPPED))
+    })
+}
+
+/// Returns the revision of a single node's first write after a start. With a wrong clock, it skips
+/// fewer revisions than [`unused_revision`], because frequent starts must not use them up.
+pub(super) fn revision_after_start(last: Revision, now: Timestamp) -> Revision {
+    time_revision(last, now)
+        .unwrap_or_else(|| skip(last, random_below(STARTUP_REVISIONS_SKIPPED_MAX)))
+}
+
+/// Returns the time as a revision, unless it does not exceed `highest` or is evidently wrong.
+fn time_revision(highest: Revision, now: Timestamp) -> Option<Revision> {
+    let micros = u64::try_from(now.as_micros()).ok()?;
 
     // The lower bound rejects a clock that has started at 1970, which repeats itself at every boot.
     let is_plausible = micros > RESTORED_REVISIONS_SKIPPED && micros <= TIME_REVISION_MAX;
-    if is_plausible && micros > highest.0 {
-        return Revision(micros);
-    }
+    (is_plausible && micros > highest.0).then_some(Revision(micros))
+}
 
-    // The random part separates two stores that continue from the same revision.
-    let random = RandomState::new().hash_one(micros) % RESTORED_REVISIONS_SKIPPED;
+/// Skips `count` revisions, but at most half of the remaining ones.
+fn skip(highest: Revision, count: u64) -> Revision {
     let room = RESTORED_NUMBER_MAX.saturating_sub(highest.0);
-    let skipped = (RESTORED_REVISIONS_SKIPPED + random).min(room / 2).max(1);
-    Revision(highest.0.saturating_add(skipped))
+    Revision(highest.0.saturating_add(count.min(room / 2).max(1)))
+}
+
+/// A random number separates two stores that continue from the same revision.
+fn random_below(bound: u64) -> u64 {
+    RandomState::new().hash_one(bound) % bound
 }
 
 #[cfg(test)]
@@ -66,6 +86,21 @@ mod tests {
                 assert_ne!(one, other, "after {highest} at {micros}");
             }
         }
+    }
+
+    #[test]
+    fn start_jumps_to_the_time_or_skips_fewer_than_2_to_the_32_revisions() {
+        let after_start =
+            |last, micros| revision_after_start(Revision(last), Timestamp::from_micros(micros)).0;
+        assert_eq!(after_start(NOW - 1, NOW.cast_signed()), NOW);
+
+        for micros in [i64::MIN, 0, 30_000_000, NOW.cast_signed(), 1 << 53, i64::MAX] {
+            let revisions = [(); 4].map(|()| after_start(NOW, micros));
+            let expected = NOW + 1..NOW + (1 << 32);
+            assert!(revisions.iter().all(|revision| expected.contains(revision)), "{revisions:?}");
+            assert_ne!(revisions, [revisions[0]; 4], "at {micros}");
+        }
+        assert!(after_start(RESTORED_NUMBER_MAX - 100, 0) <= RESTORED_NUMBER_MAX - 50);
     }
 
     #[test]

@@ -54,6 +54,10 @@ impl<E: Engine> EmbeddedStore<E> {
         Ok(Arc::new(Self { engine, reads, writer }))
     }
 
+    pub(crate) fn engine(&self) -> Arc<E> {
+        Arc::clone(&self.engine)
+    }
+
     /// Saves the clock and flushes the engine, so that the next startup has no log to replay.
     async fn flush_before_exit(&self) -> Result<(), StoreError> {
         let engine = Arc::clone(&self.engine);

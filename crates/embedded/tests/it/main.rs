@@ -11,4 +11,5 @@ mod fixtures;
 mod linked_rocksdb;
 mod log_files;
 mod property;
+mod restarts;
 mod write_buffers;

@@ -97,8 +97,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Returns the lowest position that the next batch may get.
     fn proposed_position(&self, stamp: Timestamp) -> Result<Position, EngineError> {
         let last = self.applied.position().revision;
-        let revision =
-            if self.awaits_first_write()? { unused_revision(last, stamp) } else { last.next() };
+        let revision = if self.awaits_first_write()? {
+            unused_revision(last, stamp)
+        } else {
+            self.first_write.jump_after_start(last).unwrap_or(last.next())
+        };
         Ok(Position { revision, stamp })
     }
 

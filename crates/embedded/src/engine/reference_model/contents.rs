@@ -15,8 +15,9 @@ use crate::engine::revisions::unused_revision;
 #[derive(Debug, Default)]
 pub(super) struct MemoryContents {
     pub(super) position: Position,
-    /// The revision after the latest restore batch, or 0. The write that follows it jumps ahead.
-    pub(super) imported: Revision,
+    /// The revision after the latest restore batch or restart, or 0. The write that follows it jumps
+    /// ahead.
+    pub(super) jumps_after: Revision,
     pub(super) entries: BTreeMap<Key, (Header, Value)>,
     pub(super) records: IdempotencyRecords,
     pub(super) meta: BTreeMap<String, Bytes>,
@@ -33,7 +34,7 @@ impl MemoryContents {
 
     pub(super) fn apply(&mut self, batch: &WriteBatch, proposed_stamp: Timestamp) -> Outcome {
         let last = self.position.revision;
-        let is_first = last == self.imported;
+        let is_first = last == self.jumps_after;
         let revision = if is_first { unused_revision(last, proposed_stamp) } else { last.next() };
         let stamp = next_stamp(self.position.stamp, proposed_stamp);
 

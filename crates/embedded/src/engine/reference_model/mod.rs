@@ -38,6 +38,12 @@ impl MemoryEngine {
     pub(crate) fn with_budget(budget: Budget) -> Self {
         Self { budget, ..Self::default() }
     }
+
+    /// Makes the next write jump ahead, as after the start of a single node with a correct clock.
+    pub(crate) fn restart(&self) {
+        let mut contents = self.contents.write();
+        contents.jumps_after = contents.position.revision;
+    }
 }
 
 impl Engine for MemoryEngine {
@@ -97,7 +103,7 @@ impl Engine for MemoryEngine {
         let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed_stamp);
 
         if !evaluation.entries.is_empty() {
-            contents.imported = evaluation.revision;
+            contents.jumps_after = evaluation.revision;
         }
         for item in evaluation.entries {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));

@@ -9,7 +9,7 @@ mod history;
 use std::sync::Arc;
 
 use kvstore_conformance::{START, data_dirs::config};
-use kvstore_embedded::{EmbeddedConfig, open_embedded, open_memory};
+use kvstore_embedded::{EmbeddedConfig, open_embedded, open_memory_with_restarts};
 use kvstore_storage::{ManualClock, Store};
 use kvstore_types::{Consistency, KeyRange, Projection, RangeQuery, Timestamp};
 use proptest::{
@@ -49,8 +49,11 @@ struct StorePair {
     config: EmbeddedConfig,
     clocks: [Arc<ManualClock>; 2],
     model: Arc<dyn Store>,
+    restart_model: Box<dyn Fn()>,
     embedded: Arc<dyn Store>,
     now: Timestamp,
+    /// The latest time that the clocks have shown.
+    latest: Timestamp,
     requests: RequestBuilder,
     /// Must be dropped last, because a store takes a second to close if its directory has already
     /// been deleted.
@@ -62,14 +65,17 @@ impl StorePair {
         let dir = TempDir::new().expect("a temporary directory");
         let config = config(&dir.path().join("data"), None);
         let clocks = [Arc::new(ManualClock::at(START)), Arc::new(ManualClock::at(START))];
-        let model = open_memory(clocks[0].clone(), None).expect("a thread for the committer");
+        let (model, restart_model) =
+            open_memory_with_restarts(clocks[0].clone()).expect("a thread for the committer");
         let embedded = open(&config, &clocks[1]).await;
         Self {
             config,
             clocks,
             model,
+            restart_model: Box::new(restart_model),
             embedded,
             now: START,
+            latest: START,
             requests: RequestBuilder::default(),
             _dir: dir,
         }
@@ -133,12 +139,17 @@ impl StorePair {
                 self.compare_page(&self.requests.read_range(&scan), &at).await?
             }
             HistoryStep::Clock(micros) => {
-                self.now = Timestamp::from_micros(self.now.as_micros() + micros);
-                self.clocks.iter().for_each(|clock| clock.set(self.now));
+                self.set_clocks(Timestamp::from_micros(self.now.as_micros() + micros));
             }
             HistoryStep::Reopen => self.reopen().await?,
         }
         Ok(())
+    }
+
+    fn set_clocks(&mut self, now: Timestamp) {
+        self.now = now;
+        self.latest = self.latest.max(now);
+        self.clocks.iter().for_each(|clock| clock.set(now));
     }
 
     async fn compare_page(&self, scan: &RangeQuery, at: &str) -> Result<(), TestCaseError> {
@@ -167,19 +178,33 @@ impl StorePair {
     /// persist it. The clock of the reopened store could therefore fall behind that of the model,
     /// which is never reopened. To keep the two in step, both stores first receive a write, which
     /// persists the current time.
+    ///
+    /// The next write jumps to the time. It follows with a correct clock, because its revision would
+    /// otherwise be random.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
-        let batch = self.requests.put_to_unused_key();
-        let expected =
-            self.model.write(Arc::clone(&batch)).await.expect("the model should accept the write");
-        let found =
-            self.embedded.write(batch).await.expect("the embedded store should accept the write");
-        prop_assert_eq!(found, expected, "the outcome of the write before reopening");
+        self.compare_write("before reopening").await?;
         self.embedded.shutdown().await.expect("a shutdown");
         let Self { model, .. } = self;
         // Drop the old store to unlock its directory.
         self.embedded = Arc::clone(model);
         self.embedded = open(&self.config, &self.clocks[1]).await;
-        self.compare_contents("after reopening").await
+        self.compare_contents("after reopening").await?;
+
+        (self.restart_model)();
+        self.set_clocks(self.latest.plus_seconds(1));
+        self.compare_write("after reopening").await?;
+        prop_assert_eq!(self.embedded.applied_revision().0, self.now.as_micros().cast_unsigned());
+        Ok(())
+    }
+
+    async fn compare_write(&mut self, at: &str) -> Result<(), TestCaseError> {
+        let batch = self.requests.put_to_unused_key();
+        let expected =
+            self.model.write(Arc::clone(&batch)).await.expect("the model should accept the write");
+        let found =
+            self.embedded.write(batch).await.expect("the embedded store should accept the write");
+        prop_assert_eq!(found, expected, "the outcome of the write {}", at);
+        Ok(())
     }
 }
 

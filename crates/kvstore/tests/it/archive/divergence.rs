@@ -79,6 +79,7 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("data");
     put(&server, "k", "1");
+    let first_missing = server.revision("k") + 1;
     server.stop();
     fixture.copy("data", "stale");
     expect_exit(&fixture.restore("never-served", &[]), 0);
@@ -93,7 +94,7 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
         expect_exit(&output, 2);
         assert_contains_all(
             &text(&output.stderr),
-            &["is stale", &format!("revisions {lost} to {lost}")],
+            &["is stale", &format!("revisions {first_missing} to {lost}")],
         );
     }
     let mut unavailable =

@@ -1,6 +1,6 @@
 //! Tests that a store which replaces another one never repeats that store's revisions.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
 use kvstore_testkit::http_status;
 use tempfile::TempDir;
@@ -96,6 +96,63 @@ fn each_restore_of_a_backup_or_an_archive_exceeds_the_earlier_ones() {
 
     writes.push(write(&ServerProcess::start(Path::new(&data), &[])));
     assert_increasing(&writes);
+}
+
+#[test]
+fn restored_volume_snapshot_repeats_no_revision() {
+    for is_stopped_cleanly in [true, false] {
+        let dir = TempDir::new().expect("a directory");
+        let snapshot = dir.path().join("snapshot");
+        let server = ServerProcess::start(&snapshot, &[]);
+        let mut writes = vec![write(&server)];
+        let [_, saved] = writes[0];
+        if is_stopped_cleanly {
+            server.stop();
+        } else {
+            drop(server);
+        }
+
+        for name in ["original", "restored", "restored again"] {
+            let data = dir.path().join(name);
+            let mut copy = Command::new("cp");
+            copy.arg("-a").arg(&snapshot).arg(&data);
+            expect_exit(&run(copy, b""), 0);
+
+            let server = ServerProcess::start(&data, &[]);
+            assert_eq!(server.health("/storage/applied_revision"), saved);
+            assert_eq!(server.revision("k"), saved);
+
+            let [_, seen] = *writes.last().expect("a write");
+            writes.push(write(&server));
+            let header = format!("If-None-Match: \"{seen}\"\r\n");
+            assert_eq!(http_status(&server.http("GET /kv-store/v1/kv/k/", &header, "")), 200);
+            let outdated = ["put", "k", "x", "--if-match", &seen.to_string()];
+            expect_exit(&server.client(&outdated, b""), 8);
+        }
+        assert_increasing(&writes);
+    }
+}
+
+/// The audit log names the revision before a deletion, which a jump has skipped here.
+#[test]
+fn deletion_right_after_a_restart_can_be_undone() {
+    let fixture = ArchiveFixture::new();
+    let server = fixture.serve("data");
+    write(&server);
+    server.stop();
+
+    let server = fixture.serve("data");
+    expect_exit(&server.client(&["delete", "k"], b""), 0);
+    let deleted_at = server.health("/storage/applied_revision").as_u64().expect("a revision");
+    server.stop();
+
+    let server = fixture.serve("data");
+    for (flag, revision) in [("--at", deleted_at - 1), ("--deleted-at", deleted_at)] {
+        let undo = ["undo", &fixture.location(), flag, &revision.to_string(), "--prefix", "k"];
+        expect_exit(&server.client(&undo, b""), 0);
+        assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "two", "{flag}");
+        expect_exit(&server.client(&["delete", "k"], b""), 0);
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ mod standalone;
 use std::{path::Path, sync::Arc};
 
 use arc_swap::ArcSwap;
-use kvstore_storage::OpenError;
+use kvstore_storage::{Clock, OpenError};
 use parking_lot::Mutex;
 
 use self::standalone::start_standalone;
@@ -59,6 +59,19 @@ impl<T: StorageEngine> DurableEngine<T> {
     /// server log. Any other corruption is an error.
     pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
         Self::open_as(config, DirectoryOwner::Standalone, &mut start_standalone)
+    }
+
+    /// Like [`Self::open`], for a single node that serves requests. Its
+    /// [first write](super::first_write) jumps to the time of `clock`.
+    pub(crate) fn open_single_node(
+        config: &EmbeddedConfig,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, OpenError> {
+        let engine = Self::open(config)?;
+
+        let database = engine.database.load_full();
+        database.first_write.note_start(database.applied.position().revision, clock);
+        Ok(engine)
     }
 
     /// Opens or creates the data directory of a cluster node. The `log` callback opens the Raft

@@ -5,6 +5,8 @@
 //! A revision that a client may have seen must never be issued again. Startup therefore *skips* a
 //! large range of revisions whenever writes may have been lost: after a restore, after a truncated
 //! log tail, and after the operator has accepted data loss by creating the file `ACCEPT_LOSS`.
+//! Startup cannot recognize an older copy of the whole directory, so the
+//! [first write](crate::engine::durable::first_write) after it jumps ahead in any case.
 
 use kvstore_storage::{Clock as _, EngineError, OpenError, Position, SystemClock};
 use kvstore_types::Revision;
