@@ -89,7 +89,7 @@ pub(crate) struct DatabaseSettings {
     /// PEM file with the CA certificates for PostgreSQL, or `system`
     ///
     /// `system` selects the system's CA certificates and requires verify-full. If this setting is
-    /// unset, verify-ca and verify-full use the system's CA certificates.
+    /// unset, verify-full uses the system's CA certificates, and verify-ca is refused.
     #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE", help_heading = POSTGRES)]
     postgres_sslrootcert: Option<String>,
 }

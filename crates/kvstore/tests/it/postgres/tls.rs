@@ -80,6 +80,7 @@ fn each_sslmode_behaves_as_in_libpq() {
             untrusted_ca_message,
         ),
         (url_for("localhost", "sslmode=verify-full"), untrusted_ca_message),
+        (url_for("localhost", "sslmode=verify-ca"), "verify-ca without sslrootcert"),
         (
             url_for("localhost", "sslmode=verify-ca&sslrootcert=system"),
             "requires sslmode=verify-full",
@@ -127,6 +128,49 @@ fn each_sslmode_behaves_as_in_libpq() {
         message.contains(untrusted_ca_message) && message.contains("POSTGRES_SSLROOTCERT"),
         "{message}"
     );
+}
+
+/// `SSL_CERT_FILE` makes the test's CA one of the system's, like a public CA that signs any name.
+#[test]
+fn system_ca_is_trusted_only_with_a_check_of_the_host_name() {
+    let public = TestCa::new().expect("a CA");
+    let postgres = start_postgres_with_tls(&public);
+    let roots = public.file().display().to_string();
+    let migrate = |variables: &[(&str, &str)]| {
+        migrate(&[&[("SSL_CERT_FILE", roots.as_str())], variables].concat())
+    };
+
+    let port = postgres.port().to_string();
+    let url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+    let with_mode = format!("{url}?sslmode=verify-ca");
+    let with_empty_file = format!("{with_mode}&sslrootcert=");
+    let pairs = format!("host=127.0.0.1 port={port} user=postgres sslmode=verify-ca");
+    let refused: [&[(&str, &str)]; 5] = [
+        &[("KVSTORE_DATABASE_URL", &with_mode)],
+        &[("KVSTORE_DATABASE_URL", &with_empty_file)],
+        &[("KVSTORE_DATABASE_URL", &pairs)],
+        &[("KVSTORE_DATABASE_URL", &url), ("PGSSLMODE", "verify-ca")],
+        &[
+            ("POSTGRES_HOST", "127.0.0.1"),
+            ("POSTGRES_PORT", &port),
+            ("POSTGRES_SSLMODE", "verify-ca"),
+        ],
+    ];
+    for variables in refused {
+        let message = migrate(variables).expect_err("the certificate is for another name");
+        assert!(message.contains("verify-ca without sslrootcert"), "{variables:?}: {message}");
+    }
+
+    let full = format!("postgres://postgres@localhost:{port}/postgres?sslmode=verify-full");
+    let socket = pairs.replace("127.0.0.1", &postgres.socket_dir().display().to_string());
+    let accepted: [&[(&str, &str)]; 3] = [
+        &[("KVSTORE_DATABASE_URL", &full)],
+        &[("KVSTORE_DATABASE_URL", &socket)],
+        &[("KVSTORE_DATABASE_URL", &with_mode), ("PGSSLROOTCERT", &roots)],
+    ];
+    for variables in accepted {
+        assert_eq!(migrate(variables).err(), None, "{variables:?}");
+    }
 }
 
 #[test]

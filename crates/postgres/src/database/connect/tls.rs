@@ -67,7 +67,7 @@ pub(super) type PostgresTlsConnector = MakeRustlsConnect;
 pub(super) type PostgresTlsStream = <PostgresTlsConnector as MakeTlsConnect<Socket>>::Stream;
 
 /// Creates the connector for `mode`. `roots` is a file of CA certificates. If it is `system` or
-/// `None`, the system's CA certificates are used.
+/// `None`, `verify-full` uses the system's CA certificates.
 ///
 /// # Errors
 /// Returns a one-sentence description if the certificates cannot be used.
@@ -81,6 +81,12 @@ pub(super) fn connector(
     let verifier: Arc<dyn ServerCertVerifier> = match mode {
         SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => {
             tls::any_certificate_verifier()
+        }
+        // As in libpq, a CA must be named, because anyone can get a certificate from a public CA.
+        SslMode::VerifyCa if roots.is_none() => {
+            return Err("sslmode=verify-ca without sslrootcert would accept any public \
+                certificate; set sslrootcert to the file of your CA, or use sslmode=verify-full"
+                .into());
         }
         SslMode::VerifyCa => tls::any_name_verifier(ca_verifier(roots, &provider)?),
         SslMode::VerifyFull => ca_verifier(roots, &provider)?,
