@@ -1,5 +1,6 @@
 # docker build -f packaging/Dockerfile --build-arg KVSTORE_COMMIT=$(git rev-parse --short=8 HEAD) -t kvstore .
-# docker run -p 127.0.0.1:8000:8000 -e KVSTORE_TOKEN=change-me -v kvstore-data:/var/lib/kvstore kvstore
+# export KVSTORE_TOKEN=$(openssl rand -hex 32)
+# docker run -p 127.0.0.1:8000:8000 -e KVSTORE_TOKEN -v kvstore-data:/var/lib/kvstore kvstore
 # To serve the Redis protocol too, add: -p 127.0.0.1:6379:6379 -e KVSTORE_REDIS_LISTEN=6379
 
 FROM rust:1.100-bookworm AS build

@@ -6,9 +6,9 @@ x-node: &node
   stop_grace_period: 20s
   environment:
     REPLICA_NODES: node-1:8000,node-2:8000,node-3:8000
-    # Change both. The nodes know each other by the first, and your clients need the second.
-    KVSTORE_CLUSTER_SECRET: replace-this-example-secret
-    KVSTORE_TOKEN: example-token
+    # The nodes authenticate each other with the secret, and your clients need the token.
+    KVSTORE_CLUSTER_SECRET: ${KVSTORE_CLUSTER_SECRET:?create .env as README.md describes}
+    KVSTORE_TOKEN: ${KVSTORE_TOKEN:?create .env as README.md describes}
     # Each node serves the Redis protocol, with the token as the password.
     KVSTORE_REDIS_LISTEN: "6379"
 

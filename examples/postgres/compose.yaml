@@ -8,10 +8,10 @@ x-node: &node
   environment: &environment
     KVSTORE_STORAGE: postgres
     KVSTORE_LISTEN: 0.0.0.0:8000
-    KVSTORE_DATABASE_URL: postgres://kvstore:example@postgres/kvstore
+    KVSTORE_DATABASE_URL: postgres://kvstore:${DATABASE_PASSWORD}@postgres/kvstore
     REDIS_URL: redis://redis:6379
-    # Change it, and give it to your clients.
-    KVSTORE_TOKEN: example-token
+    # Your clients need this token.
+    KVSTORE_TOKEN: ${KVSTORE_TOKEN:?create .env as README.md describes}
     # Each node serves the Redis protocol, with the token as the password.
     KVSTORE_REDIS_LISTEN: "6379"
 
@@ -21,7 +21,7 @@ services:
     restart: unless-stopped
     environment:
       POSTGRES_USER: kvstore
-      POSTGRES_PASSWORD: example
+      POSTGRES_PASSWORD: ${DATABASE_PASSWORD:?create .env as README.md describes}
       POSTGRES_DB: kvstore
       POSTGRES_INITDB_ARGS: --encoding=UTF8 --locale=C.UTF-8
     volumes: [postgres:/var/lib/postgresql/data]
