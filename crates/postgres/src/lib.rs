@@ -13,8 +13,8 @@ mod redis_cache;
 
 pub use database::{
     CitusWorker, DatabaseFacts, DatabaseParts, DistributeOutcome, HIDDEN_ROWS_ADVICE,
-    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, Routing, WebAccess, WorkerFacts,
-    WorkerRoute,
+    MigrationPolicy, OtherRoles, PoolingError, PoolingMode, PostgresConfig, Routing, WebAccess,
+    WorkerFacts, WorkerRoute,
 };
 pub use open::{
     close_postgres_tables, distribute_postgres, examine_postgres, examine_postgres_routing,

@@ -78,6 +78,7 @@ pub use self::{
     diagnostics::{
         citus_workers::{CitusWorker, WorkerFacts},
         examine::DatabaseFacts,
+        other_roles::OtherRoles,
     },
     pool::pooling_mode::{PoolingError, PoolingMode},
     routing::examine::WorkerRoute,

@@ -1,4 +1,4 @@
-//! Tests that `PUBLIC`, `anon` and `authenticated` cannot reach the data.
+//! Tests that the web roles cannot reach the data, and that `doctor` names the roles that can.
 
 use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 
@@ -91,6 +91,42 @@ fn new_tables_are_never_open() {
     database.migrate("postgres", &[]);
     assert_eq!(database.sql(OPEN_TABLES), "");
     assert_eq!(database.sql("SELECT count(DISTINCT top) FROM revoked"), "1");
+}
+
+#[test]
+fn doctor_names_every_other_role_that_can_reach_the_tables() {
+    let database = Database::start();
+    database.sql(
+        "CREATE ROLE anonymous; CREATE ROLE web_anon;
+        SET ROLE keeper; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO anonymous, web_anon",
+    );
+    database.migrate("keeper", &[]);
+    assert_eq!(database.sql("SELECT has_table_privilege('anonymous', 'kv', 'SELECT')"), "f");
+
+    let ways = [
+        (r#""Mixed Case""#, "GRANT SELECT ON kv TO NAME"),
+        ("by_column", "GRANT SELECT (value) ON kv TO NAME"),
+        ("by_feed", "GRANT SELECT ON kv_changes TO NAME"),
+        ("by_inheritance", "GRANT web_anon TO NAME"),
+        ("by_owner", "GRANT keeper TO NAME"),
+        ("by_predefined", "GRANT pg_read_all_data TO NAME"),
+        ("by_sequence", "GRANT UPDATE ON kv_revision TO NAME"),
+        ("by_switching", "ALTER ROLE NAME NOINHERIT; GRANT web_anon TO NAME"),
+        ("by_truncation", "GRANT TRUNCATE ON kv TO NAME"),
+    ];
+    for (role, sql) in ways {
+        database.sql(&format!("CREATE ROLE {role}; {}", sql.replace("NAME", role)));
+    }
+    let names = ways.map(|(role, _)| role).join(", ");
+
+    let report = check_lines(&doctor(&database.url("keeper"), &[]), 0);
+    let expected =
+        format!("tables: {names}, web_anon; so can these superusers or owners: postgres|");
+    assert_has_check(&report, "roles|warning", &expected);
+
+    database.sql(&format!("DROP OWNED BY {names}, web_anon; DROP ROLE {names}, web_anon"));
+    let report = check_lines(&doctor(&database.url("postgres"), &[]), 0);
+    assert_has_check(&report, "roles|ok", "superusers or owners: keeper|");
 }
 
 #[test]

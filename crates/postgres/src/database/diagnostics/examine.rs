@@ -6,7 +6,10 @@ use kvstore_storage::OpenError;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Error};
 
-use super::citus_workers::{CitusWorker, examine_workers};
+use super::{
+    citus_workers::{CitusWorker, examine_workers},
+    other_roles::OtherRoles,
+};
 use crate::database::{
     config::PostgresConfig,
     connect::target::EstablishedConnection,
@@ -62,6 +65,7 @@ pub struct DatabaseFacts {
     pub hidden_by: Vec<String>,
     /// The access that roles for anonymous or web users have to the tables.
     pub web_access: Option<WebAccess>,
+    pub other_roles: OtherRoles,
     /// The schema version of the database (0 if it has no tables), or the reason why it could not
     /// be determined.
     pub schema: Result<i32, String>,
@@ -160,6 +164,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
             RowAccess::Unrestricted | RowAccess::AllowedByPolicies => Vec::new(),
         },
         web_access: WebAccess::find(client, &SchemaQualifier::default()).await?,
+        other_roles: OtherRoles::find(client).await?,
         schema,
         schema_supported: supported_version(),
         has_functions: has_functions(client).await.unwrap_or(false),

@@ -1,6 +1,6 @@
-//! Closes the tables to the *web roles*, which are `PUBLIC`, `anon` and `authenticated`. Supabase
-//! and PostgREST serve requests from the internet under those names, and Supabase grants them every
-//! new table by default.
+//! Closes the tables to the *web roles*, which are `PUBLIC`, `anon`, `anonymous` and `authenticated`.
+//! Supabase and Neon serve requests from the internet under those names, and Supabase grants them
+//! every new table by default.
 //!
 //! `sql/web_access.sql` lists the steps that remain. A transaction that creates tables takes those
 //! steps before it commits, so a new table is never open. `kvstore migrate` and the nodes also take
@@ -80,7 +80,7 @@ impl WebAccess {
             return Ok(None);
         }
 
-        let sql = "SELECT current_user IN ('anon', 'authenticated')";
+        let sql = "SELECT current_user IN ('anon', 'anonymous', 'authenticated')";
         let is_own_role = client.query_typed_one(sql, &[]).await?.try_get(0)?;
         Ok(Some(Self { steps, is_own_role }))
     }

@@ -2,7 +2,7 @@
 -- A step is automatic if this role can take it and keeps what it needs. $1 says that Citus may have created
 -- shards in this transaction, whose privileges cannot be seen from here.
 , web (id, name) AS (
-    SELECT 0::oid, 'PUBLIC' UNION ALL SELECT oid, rolname::text FROM pg_roles WHERE rolname IN ('anon', 'authenticated')
+    SELECT 0::oid, 'PUBLIC' UNION ALL SELECT oid, rolname::text FROM pg_roles WHERE rolname IN ('anon', 'anonymous', 'authenticated')
 ), family (id) AS (
     SELECT to_regclass(name)::oid FROM needed UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = id
 ), relation AS (
@@ -28,7 +28,7 @@
     SELECT id FROM relation WHERE pg_has_role(owner, 'USAGE') EXCEPT SELECT id FROM relied
 ), step (rank, roles, statement, is_automatic) AS (
     SELECT 1, '{}'::text[], format('GRANT %s ON %s TO %I;', string_agg(privilege, ', ' ORDER BY privilege), name, current_user), false
-    FROM relied WHERE current_user NOT IN ('anon', 'authenticated') GROUP BY name
+    FROM relied WHERE current_user NOT IN ('anon', 'anonymous', 'authenticated') GROUP BY name
     UNION ALL
     -- CASCADE would take from other roles what a web role has granted to them.
     SELECT 2, '{}', format('GRANT %s%s ON %s TO %s%s;', privilege_type, column_list, name, grantee::regrole,

@@ -6,6 +6,6 @@ FROM pg_class, run_command_on_workers(format($command$
     SELECT coalesce(json_agg(json_build_array(coalesce(rolname, 'PUBLIC'), regexp_replace(relname, '_[0-9]+$', ''))), '[]')
     FROM pg_class CROSS JOIN aclexplode(relacl) LEFT JOIN pg_roles ON pg_roles.oid = grantee
     WHERE relnamespace = to_regnamespace(%L) AND relname ~ '^kv(_requests)?(_[0-9]+)?$' AND grantee <> relowner
-        AND (grantee = 0 OR rolname IN ('anon', 'authenticated'))
+        AND (grantee = 0 OR rolname IN ('anon', 'anonymous', 'authenticated'))
 $command$, relnamespace::regnamespace)), json_array_elements(CASE WHEN success THEN result ELSE '[]' END::json) AS found
 WHERE pg_class.oid = $1::regclass

@@ -4,6 +4,7 @@
 mod citus;
 mod clock;
 mod pool;
+mod roles;
 mod schema;
 mod transactions;
 
@@ -15,6 +16,7 @@ use self::{
     citus::{diagnose_routing, diagnose_workers},
     clock::diagnose_clock,
     pool::diagnose_pool,
+    roles::diagnose_roles,
     schema::diagnose_tables,
     transactions::{diagnose_commits, diagnose_snapshots},
 };
@@ -56,6 +58,7 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
         diagnose_clock(facts),
         diagnose_snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
     ];
+    diagnoses.extend(diagnose_roles(&facts.other_roles));
     diagnoses.extend(diagnose_workers(facts));
     diagnoses
 }
@@ -150,6 +153,7 @@ mod tests {
             missing_privileges: Vec::new(),
             hidden_by: Vec::new(),
             web_access: None,
+            other_roles: kvstore_postgres::OtherRoles::default(),
             schema: Ok(2),
             schema_supported: 2,
             has_functions: true,
