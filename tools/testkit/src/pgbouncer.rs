@@ -51,6 +51,7 @@ impl PgBouncer {
              listen_port = {port}\n\
              unix_socket_dir =\n\
              auth_type = any\n\
+             admin_users = postgres\n\
              pool_mode = {mode}\n\
              default_pool_size = {connections}\n\
              max_client_conn = 1000\n\

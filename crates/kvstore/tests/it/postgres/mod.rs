@@ -17,6 +17,7 @@ mod permissions;
 mod pooler;
 mod routing_setting;
 mod serve;
+mod standby;
 mod tls;
 pub(crate) mod upgrade;
 mod web_roles;

@@ -15,7 +15,10 @@ use tokio_postgres::{
     error::{Severity, SqlState},
 };
 
-use crate::database::statements::row_security::{HIDDEN_ROWS, is_row_security_error};
+use crate::database::statements::{
+    guards::{READ_FROM_STANDBY, is_standby_error},
+    row_security::{HIDDEN_ROWS, is_row_security_error},
+};
 
 /// The SQLSTATE class for lost or failed connections.
 const CONNECTION_EXCEPTION_CLASS: &str = "08";
@@ -29,6 +32,9 @@ const OPERATOR_INTERVENTION_CLASS: &str = "57";
 pub(crate) fn describe_error(error: &Error) -> String {
     if is_row_security_error(error) {
         return HIDDEN_ROWS.to_owned();
+    }
+    if is_standby_error(error) {
+        return READ_FROM_STANDBY.to_owned();
     }
 
     if let Some(db) = error.as_db_error() {
@@ -118,11 +124,15 @@ fn is_session_terminated(code: &SqlState) -> bool {
 }
 
 /// Returns whether all pooled connections should be discarded, because their server has become
-/// read-only or is shutting down, or because new connections must check the role's policies or
-/// the store's routing.
+/// read-only, is a standby or is shutting down, or because new connections must check the role's
+/// policies or the store's routing.
 pub(crate) fn invalidates_pool(error: &Error) -> bool {
     let is_shutdown = error.code() == Some(&SqlState::ADMIN_SHUTDOWN) && is_broken(error);
-    is_shutdown || is_read_only(error) || is_row_security_error(error) || has_other_routing(error)
+    is_shutdown
+        || is_read_only(error)
+        || is_standby_error(error)
+        || is_row_security_error(error)
+        || has_other_routing(error)
 }
 
 /// Returns whether a statement for idempotency records does not fit their table, because the store's

@@ -10,6 +10,7 @@ use super::classify::{
     describe_error, has_other_routing, invalidates_pool, is_broken, is_conflict,
     is_connection_lost, is_misrouted, is_pooler_symptom, is_read_only, is_shard_replaced,
 };
+use crate::database::statements::guards::is_standby_error;
 
 /// An error from running statements before any commit was sent.
 pub(crate) enum QueryError {
@@ -32,11 +33,12 @@ impl QueryError {
     }
 
     /// Returns whether retrying a read immediately may succeed. This applies after a broken
-    /// connection or the split of a shard, and after a serialization failure, which even a single
-    /// read can get if the default isolation level is serializable.
+    /// connection, a pooler's choice of a standby or the split of a shard, and after a serialization
+    /// failure, which even a single read can get if the default isolation level is serializable.
     pub(crate) fn is_retryable_read(&self) -> bool {
         let Self::Database(error) = self else { return false };
         is_connection_lost(error)
+            || is_standby_error(error)
             || is_shard_replaced(error)
             || error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE)
     }
@@ -149,6 +151,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         })
     } else if is_broken(error)
         || is_pooler_symptom(code)
+        || is_standby_error(error)
         || unavailable.contains(code)
         || has_other_routing(error)
     {

@@ -143,7 +143,8 @@ impl DatabaseConnection {
 
     /// Runs an unprepared query that returns one Boolean.
     pub(crate) async fn query_bool(&self, sql: &'static str) -> Result<bool, Error> {
-        let sql = self.statements.schema.qualify(sql);
+        let Statements { schema, guards, .. } = &*self.statements;
+        let sql = guards.apply(&schema.qualify(sql), schema);
         self.client.query_typed_one(&sql, &[]).await?.try_get(0)
     }
 

@@ -66,7 +66,7 @@ impl ConnectionManager {
         // The guard cancels the setup statements if this future is dropped during `prepare`.
         let cancel_guard =
             CancelOnDrop::new(client.cancel_token(), task.clone(), &self.config.target);
-        let prepared = self.setup.prepare(&client, pooling, &self.state).await;
+        let prepared = self.setup.prepare(&client, pooling, has_pooler, &self.state).await;
         cancel_guard.disarm();
         let PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows } =
             prepared?;

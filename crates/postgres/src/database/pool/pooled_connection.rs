@@ -35,6 +35,7 @@ use crate::database::{
     limits::DATABASE_READ_ONLY_RECHECK_MS,
     statements::{
         Statements,
+        guards::Guards,
         layout::{ShardTables, TableLayout},
     },
 };
@@ -73,7 +74,8 @@ impl PooledConnection {
             Some(statements) => Arc::clone(statements),
             None => {
                 let layout = TableLayout::Shard(tables.clone());
-                let prepared = Box::pin(Statements::prepare(&self.client, &layout));
+                let prepared =
+                    Box::pin(Statements::prepare(&self.client, &layout, Guards::default()));
                 let result = with_response_timeout(prepared).await;
                 Arc::new(self.check_result(result)?)
             }

@@ -39,6 +39,7 @@ use crate::database::{
     },
     statements::{
         Statements,
+        guards::Guards,
         layout::{TableLayout, without_coordinator_tables},
         qualifier::SchemaQualifier,
         row_security::RowAccess,
@@ -93,6 +94,7 @@ impl SessionSetup {
         &self,
         client: &Client,
         pooling: PoolingMode,
+        has_pooler: bool,
         pool: &PoolState,
     ) -> Result<PreparedSession, ConnectError> {
         let shared_statements = self.shared_statements.lock().clone();
@@ -113,13 +115,18 @@ impl SessionSetup {
             pool.features.record_distributed();
         }
 
-        // Behind a transaction pooler, hidden rows are detected by a guard clause in each query
-        // (`row_security.rs`). Citus would evaluate that clause on its workers, which lack most of
-        // the tables.
-        let can_detect_policies = pooling == PoolingMode::Session || !is_distributed;
+        // Behind a pooler, hidden rows and standbys are detected by guard clauses in each query
+        // (`guards.rs`). Citus would evaluate those clauses on its workers, which lack most of the
+        // tables and are not the servers that the pooler chooses.
+        let has_session = pooling == PoolingMode::Session;
+        let can_detect_policies = has_session || !is_distributed;
         let notices_hidden_rows = policies == RolePolicies::None && can_detect_policies;
-        let has_guards = notices_hidden_rows;
-        let statements = self.statements(client, pooling, has_guards).await?;
+        let guards = Guards {
+            // Even a pooler that keeps sessions may send a session's reads to a standby.
+            against_standby: (has_pooler || !has_session) && !is_distributed,
+            against_hidden_rows: notices_hidden_rows && !has_session,
+        };
+        let statements = self.statements(client, pooling, guards).await?;
 
         let mut begin = BeginStatements::new(pooling);
         if is_distributed {
@@ -147,7 +154,7 @@ impl SessionSetup {
         Ok(PreparedSession {
             server,
             is_distributed: false,
-            statements: self.statements(client, pooling, false).await?,
+            statements: self.statements(client, pooling, Guards::default()).await?,
             begin: BeginStatements::new(pooling),
             notices_hidden_rows: policies == RolePolicies::None,
         })
@@ -229,22 +236,22 @@ impl SessionSetup {
     }
 
     /// Returns the statements for a new connection. A session prepares its own. With transaction
-    /// pooling, all connections share one unprepared set, which is rebuilt if `has_guards` changes.
+    /// pooling, all connections share one unprepared set, which is rebuilt if the guards change.
     async fn statements(
         &self,
         client: &Client,
         pooling: PoolingMode,
-        has_guards: bool,
+        guards: Guards,
     ) -> Result<Arc<Statements>, Error> {
         if pooling == PoolingMode::Session {
-            return Statements::prepare(client, &self.layout).await.map(Arc::new);
+            return Statements::prepare(client, &self.layout, guards).await.map(Arc::new);
         }
 
         let shared_statements = self.shared_statements.lock().clone();
         let statements = match shared_statements {
-            Some(shared) if shared.has_guards == has_guards => return Ok(shared),
-            Some(shared) => Arc::new(shared.to_unprepared(shared.schema.clone(), has_guards)),
-            None => Statements::describe(client, has_guards).await?,
+            Some(shared) if shared.guards == guards => return Ok(shared),
+            Some(shared) => Arc::new(shared.to_unprepared(shared.schema.clone(), guards)),
+            None => Statements::describe(client, guards).await?,
         };
         Ok(Arc::clone(self.shared_statements.lock().insert(statements)))
     }

@@ -6,6 +6,7 @@
 //! The types are queried once. Table names are qualified with their schema in this mode, because
 //! another client such as `pg_dump` may have left a different `search_path` on the server process.
 
+pub(super) mod guards;
 pub(super) mod layout;
 pub(super) mod qualifier;
 pub(super) mod row_security;
@@ -14,7 +15,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-use self::{layout::TableLayout, qualifier::SchemaQualifier, row_security::guarded};
+use self::{guards::Guards, layout::TableLayout, qualifier::SchemaQualifier};
 
 #[derive(Clone)]
 pub(super) enum SqlQuery {
@@ -34,37 +35,39 @@ macro_rules! sql_file {
 /// statement in `sql/read.sql`.
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
+        #[cfg(test)]
+        const STATEMENT_TEXTS: &[&str] = &[$(sql_file!($name)),+];
+
         pub(super) struct Statements {
             pub(super) schema: SchemaQualifier,
-            /// Whether each unprepared `SELECT` is [`guarded`] against row-level security.
-            pub(super) has_guards: bool,
+            pub(super) guards: Guards,
             $(pub(super) $name: SqlQuery,)+
         }
 
         impl Statements {
             /// Prepares all statements in one round trip.
-            pub(super) async fn prepare(client: &Client, layout: &TableLayout) -> Result<Self, Error> {
+            pub(super) async fn prepare(client: &Client, layout: &TableLayout, guards: Guards) -> Result<Self, Error> {
                 // Box the futures, because together they overflow the stack in unoptimized builds.
                 let ($($name),+) = tokio::try_join!(
-                    $(Box::pin(SqlQuery::prepare(client, layout.text_of(stringify!($name), sql_file!($name))))),+
+                    $(Box::pin(SqlQuery::prepare(client, layout.text_of(stringify!($name), sql_file!($name)), guards))),+
                 )?;
 
                 Ok(Self {
                     schema: SchemaQualifier::default(),
-                    has_guards: false,
+                    guards,
                     $($name,)+
                 })
             }
 
             /// Converts the statements into a form that is sent in full each time. Each one keeps
             /// the types of its parameters.
-            pub(super) fn to_unprepared(&self, schema: SchemaQualifier, has_guards: bool) -> Self {
+            pub(super) fn to_unprepared(&self, schema: SchemaQualifier, guards: Guards) -> Self {
                 $(
-                    let text = unprepared_text(sql_file!($name), &schema, has_guards);
+                    let text = guards.apply(&schema.qualify(sql_file!($name)), &schema);
                     let $name = self.$name.to_unprepared(text);
                 )+
 
-                Self { schema, has_guards, $($name,)+ }
+                Self { schema, guards, $($name,)+ }
             }
         }
     };
@@ -111,10 +114,10 @@ impl Statements {
 
     /// Queries the parameter types of all statements. This runs in one transaction, so it stays on
     /// one server process and leaves no prepared statements behind.
-    pub(super) async fn describe(client: &Client, has_guards: bool) -> Result<Arc<Self>, Error> {
+    pub(super) async fn describe(client: &Client, guards: Guards) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
-        let prepared = Self::prepare(client, &TableLayout::Plain).await?;
-        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, has_guards);
+        let prepared = Self::prepare(client, &TableLayout::Plain, Guards::default()).await?;
+        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, guards);
 
         // Dropping the statements closes them before the transaction ends.
         drop(prepared);
@@ -125,9 +128,16 @@ impl Statements {
 
 impl SqlQuery {
     /// Without a text, the statement fails if it is ever used.
-    async fn prepare(client: &Client, sql: Option<Cow<'static, str>>) -> Result<Self, Error> {
+    async fn prepare(
+        client: &Client,
+        sql: Option<Cow<'static, str>>,
+        guards: Guards,
+    ) -> Result<Self, Error> {
         match sql {
-            Some(sql) => client.prepare(&sql).await.map(Self::Prepared),
+            Some(sql) => {
+                let sql = guards.apply(&sql, &SchemaQualifier::default());
+                client.prepare(&sql).await.map(Self::Prepared)
+            }
             None => Ok(Self::Unprepared("this statement needs the coordinator".into(), Vec::new())),
         }
     }
@@ -138,14 +148,4 @@ impl SqlQuery {
             Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
         }
     }
-}
-
-/// Returns the text that is sent for a statement that is not prepared.
-fn unprepared_text(
-    sql: &'static str,
-    schema: &SchemaQualifier,
-    has_guards: bool,
-) -> Cow<'static, str> {
-    let qualified = schema.qualify(sql);
-    if has_guards { guarded(qualified, schema) } else { qualified }
 }

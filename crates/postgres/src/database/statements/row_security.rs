@@ -3,11 +3,9 @@
 //!
 //! A connection is refused if rows are hidden from its role. Row-level security can also be enabled
 //! while a connection is open. In a session, `row_security = off` then turns it into an error.
-//! Behind a transaction pooler, each query has a [guard](guarded) that does the same. Neither works
+//! Behind a transaction pooler, each query has a [guard](super::guards) that does the same. Neither works
 //! if the role is subject to policies that allow every row, so such a connection repeats the check
 //! instead.
-
-use std::borrow::Cow;
 
 use tokio_postgres::{Client, Error, error::SqlState};
 
@@ -20,9 +18,8 @@ pub(crate) const HIDDEN_ROWS: &str = "the database's permissions hide rows from 
 pub const HIDDEN_ROWS_ADVICE: &str = "the role needs USAGE on the schema, and it must either own the \
     tables without FORCE ROW LEVEL SECURITY, have BYPASSRLS, or have a policy FOR ALL USING (true)";
 
-/// A clause that makes a query fail if row-level security applies. PostgreSQL evaluates a `LIMIT`
-/// even if the policies exclude all rows, and a negative limit is an error.
-const GUARD: &str = "LIMIT CASE WHEN row_security_active('kv'::regclass) \
+/// A clause that makes a query fail if row-level security applies.
+pub(super) const GUARD: &str = "LIMIT CASE WHEN row_security_active('kv'::regclass) \
     OR row_security_active('kv_requests'::regclass) OR row_security_active('kv_meta'::regclass) \
     OR row_security_active('kv_fence'::regclass) OR row_security_active('kv_fence_nodes'::regclass) \
     OR row_security_active('kv_changes'::regclass) OR row_security_active('kv_commits'::regclass) \
@@ -57,16 +54,6 @@ impl RowAccess {
 
         Ok(if causes.is_empty() { Self::AllowedByPolicies } else { Self::Hidden(causes) })
     }
-}
-
-/// Makes a query fail if row-level security applies. Other statements need no guard, because they
-/// fail anyway or follow such a query.
-pub(super) fn guarded(sql: Cow<'static, str>, schema: &SchemaQualifier) -> Cow<'static, str> {
-    let first_line = sql.lines().find(|line| !line.starts_with("--")).unwrap_or_default();
-    if !first_line.starts_with("SELECT") {
-        return sql;
-    }
-    format!("SELECT * FROM ({sql}\n) AS guarded {}", schema.qualify(GUARD)).into()
 }
 
 /// Returns whether a statement failed because row-level security applies.
