@@ -40,15 +40,15 @@ enum ConfigFormat {
 
 impl ConfigCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        for name in settings::find_unknown_variables()? {
+        let settings = self.settings_args.resolve()?;
+
+        for name in settings::find_unknown_variables() {
             writeln!(
                 io::stderr(),
                 "warning: ignoring the unknown variable {name}; `kvstore serve --help` lists the \
                  valid settings"
             )?;
         }
-
-        let settings = self.settings_args.resolve()?;
         for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
             writeln!(io::stderr(), "warning: {}", escape_for_terminal(&warning))?;
         }

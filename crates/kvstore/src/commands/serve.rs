@@ -18,8 +18,7 @@ pub(super) struct ServeCommand {
 
 impl ServeCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        let unknown = settings::find_unknown_variables()?;
         let settings = self.settings_args.resolve()?;
-        app::serve(settings, &unknown)
+        app::serve(settings, &settings::find_unknown_variables())
     }
 }

@@ -45,13 +45,18 @@ const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
  memory_mb\t1024\tflag --memory-mb\n\
  ```\n\n\
  - The settings file is TOML, and `--data-dir` is `data_dir` or `data-dir` there. It accepts \
- the same values as the flags, as well as TOML numbers and arrays, but it cannot set `config`.\n\
+ the same values as the flags, as well as TOML numbers and arrays, but it cannot set `config`. \
+ Each element of a `cache_prefix` array is one prefix, even if it contains a comma.\n\
  - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, \
  `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or `KVSTORE_DATABASE_URL` is an error, because \
  ignoring it could disable authentication or serve the wrong store.\n\
  - In a path, a leading `~` means the home directory. A directory or a secret that is \
  [clearly a mistake](limits.md#mistakes-in-settings), such as `$HOME` or `${TOKEN}`, is refused.\n\
- - The server warns about unknown variables that start with `KVSTORE_`.\n\
+ - The server refuses to start if an unknown `KVSTORE_` variable resembles a setting, such as \
+ `KVSTORE_DATADIR` or `KVSTORE_ROOT_TOKEN`, unless the correct variable has the same value. The error \
+ names the correct variable. Other unknown `KVSTORE_` variables cause a warning.\n\
+ - The variables that Kubernetes sets for a Service, or Docker for a linked container, cause neither \
+ an error nor a warning.\n\
  - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service \
  address such as `tcp://10.96.0.12:8000`. Set `enableServiceLinks: false` in the pod \
  specification to stop Kubernetes from setting them.\n\n";

@@ -16,6 +16,7 @@ use super::{
     environment::{NEVER_EMPTY, is_set_to_empty},
     file, log_filter,
     paths::with_path_expansion,
+    unknown_variables::check_unknown_variables,
 };
 use crate::memory_limit;
 
@@ -35,6 +36,8 @@ impl SettingsArgs {
     /// # Errors
     /// Returns an error that names the invalid setting and suggests a fix.
     pub(crate) fn resolve(&self) -> anyhow::Result<ServerSettings> {
+        check_unknown_variables()?;
+
         // Ignoring one of these empty variables could disable authentication or select another
         // store. It is harmless only if a flag provides the setting.
         for (name, variable) in NEVER_EMPTY {

@@ -1,4 +1,4 @@
-//! Handles environment variables that are unknown, empty, joined, or set by other programs.
+//! Handles environment variables that are empty, joined, or set by other programs.
 
 use std::ffi::OsString;
 
@@ -13,9 +13,6 @@ const CLIENT_VARIABLES: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
 /// If a Kubernetes Service is named `kvstore` or `postgres`, each pod receives its address in these
 /// variables, in the form `tcp://10.96.0.12:8000`.
 const KUBERNETES_PORT_VARIABLES: &[&str] = &["KVSTORE_PORT", "POSTGRES_PORT"];
-
-/// The prefixes of the other variables that Kubernetes sets for a Service named `kvstore`.
-const KUBERNETES_PREFIXES: &[&str] = &["KVSTORE_SERVICE_", "KVSTORE_PORT_"];
 
 /// The settings for which an empty variable is an error. Ignoring one of them could disable
 /// authentication or silently select a different store.
@@ -106,19 +103,8 @@ fn first_non_empty(names: [&str; 2]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
-/// Returns the names of the `KVSTORE_*` variables that are not recognized.
-#[expect(clippy::disallowed_methods, reason = "the settings read the environment")]
-pub(crate) fn find_unknown_variables() -> anyhow::Result<Vec<String>> {
-    let settings = ServerSettings::augment_args(Command::new("settings"));
-    let unknown = std::env::vars_os()
-        .filter_map(|(name, _)| name.into_string().ok())
-        .filter(|name| name.starts_with("KVSTORE_") && !is_known_variable(name, &settings));
-    // Unknown names only cause a warning, because orchestrators set some variables automatically.
-    Ok(unknown.collect())
-}
-
-fn is_known_variable(name: &str, settings: &Command) -> bool {
+/// Returns whether the server or a client subcommand reads this variable.
+pub(super) fn is_known_variable(name: &str, settings: &Command) -> bool {
     CLIENT_VARIABLES.contains(&name)
-        || KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || settings.get_arguments().filter_map(Arg::get_env).any(|known| known == name)
 }

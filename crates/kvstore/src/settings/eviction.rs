@@ -43,6 +43,16 @@ impl EvictionSettings {
         }
     }
 
+    /// Reports an element of the settings file such as `"db1:,db2:"`, which is a single prefix.
+    pub(super) fn joined_prefixes_warning(&self) -> Option<String> {
+        let looks_joined = |prefix: &&String| prefix.contains(":,") || prefix.contains("/,");
+        let prefix = self.cache_prefix.iter().find(looks_joined)?;
+        Some(format!(
+            "cache_prefix {prefix:?} is one prefix that contains a comma; to name several \
+             prefixes, make each one an element of the array"
+        ))
+    }
+
     pub(super) fn check(&self, storage: StorageBackend) -> anyhow::Result<()> {
         for prefix in &self.cache_prefix {
             check_cache_prefix(prefix)

@@ -18,8 +18,10 @@ mod mistakes;
 mod nodes;
 mod origin;
 mod paths;
+mod similar_names;
 mod tls;
 mod token;
+mod unknown_variables;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -34,8 +36,8 @@ pub(crate) use self::{
     args::SettingsArgs,
     database::MigrateSetting,
     environment::{
-        check_environment, find_unknown_variables, https_proxy, journal_stream, notify_socket,
-        variable, without_ignored_variable,
+        check_environment, https_proxy, journal_stream, notify_socket, variable,
+        without_ignored_variable,
     },
     flags::ServerSettings,
     listen::{RedisListen, local_client_address},
@@ -44,6 +46,7 @@ pub(crate) use self::{
     origin::{EffectiveSetting, explain},
     paths::with_path_expansion,
     token::{check_token, read_token},
+    unknown_variables::find_unknown_variables,
 };
 use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 
@@ -85,12 +88,14 @@ impl ServerSettings {
         if self.time_limits == "long" { TimeLimits::LONG } else { TimeLimits::PRODUCTION }
     }
 
-    /// Applies `--port` to the listen address, converts CORS origins to the format that browsers
-    /// send, and trims the cache prefixes.
+    /// Applies `--port` to the listen address, separates the hosts, converts CORS origins to the
+    /// format that browsers send, and trims the cache prefixes.
     fn normalized(mut self) -> Self {
         if let Some(port) = self.port {
             self.listen.set_port(port);
         }
+        self.allowed_hosts = split_hosts(&self.allowed_hosts);
+        self.cors_origins = split_hosts(&self.cors_origins);
         for origin in &mut self.cors_origins {
             *origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
         }
@@ -207,6 +212,11 @@ impl ServerSettings {
         }
         Ok(())
     }
+}
+
+/// No host name contains a comma, so an element of the settings file that has one lists several.
+fn split_hosts(elements: &[String]) -> Vec<String> {
+    elements.iter().flat_map(|element| element.split(',')).map(str::to_owned).collect()
 }
 
 /// Parses a size in MiB, with an optional `M` or `G` suffix.

@@ -142,14 +142,17 @@ fn without_password(url: &str) -> String {
     format!("{scheme}://{user}:{HIDDEN}@{host}{path}")
 }
 
-/// Formats a value as it would be written on the command line.
+/// Formats a value as it would be written on the command line, or in the settings file if only that
+/// can express it.
 fn display_value(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
         Value::Array(items) if items.is_empty() => None,
         Value::Array(items) => {
-            Some(items.iter().filter_map(display_value).collect::<Vec<_>>().join(","))
+            let texts: Vec<_> = items.iter().filter_map(display_value).collect();
+            let has_comma = texts.iter().any(|text| text.contains(','));
+            Some(if has_comma { value.to_string() } else { texts.join(",") })
         }
         other => Some(other.to_string()),
     }

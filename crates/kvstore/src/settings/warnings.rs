@@ -17,6 +17,7 @@ impl ServerSettings {
         let mut warnings = Vec::new();
         warnings.extend(self.redis_listen_warning());
         warnings.extend(self.cache.unused_warning(self.storage).map(str::to_owned));
+        warnings.extend(self.eviction.joined_prefixes_warning());
         warnings.extend(self.unreachable_limit_warnings());
         if matches!(self.storage, StorageBackend::Embedded) {
             warnings.extend(processor::checksum_warning().map(str::to_owned));

@@ -62,8 +62,8 @@ enum DoctorFormat {
 
 impl DoctorCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let diagnoses = match resolve(&self.settings_args) {
-            Ok((settings, unknown_variables)) => run_checks(&settings, unknown_variables).await,
+        let diagnoses = match self.settings_args.resolve() {
+            Ok(settings) => run_checks(&settings).await,
             Err(error) => {
                 vec![Diagnosis::problem(
                     "settings",
@@ -94,14 +94,8 @@ fn count_level(diagnoses: &[Diagnosis], level: DiagnosisLevel) -> usize {
     diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count()
 }
 
-/// Returns the settings, and the names of the `KVSTORE_*` variables that are not recognized.
-fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)> {
-    let unknown_variables = settings::find_unknown_variables()?;
-    Ok((given.resolve()?, unknown_variables))
-}
-
-async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
-    let mut diagnoses = diagnose_settings(settings, &unknown_variables);
+async fn run_checks(settings: &ServerSettings) -> Vec<Diagnosis> {
+    let mut diagnoses = diagnose_settings(settings, &settings::find_unknown_variables());
 
     let port = port::diagnose(settings).await;
     let is_serving = port.server_health.is_some();

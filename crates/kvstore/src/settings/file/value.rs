@@ -1,6 +1,8 @@
 //! Parses one value from the settings file. The value is converted to text and passed to the parser
 //! of the setting's flag, so the file accepts the same syntax as the command line.
 
+use std::iter::once;
+
 use anyhow::{Context, anyhow};
 use clap::{
     Arg, Command, FromArgMatches,
@@ -22,20 +24,28 @@ pub(super) fn parse_value(
         return Err(unknown_setting_error(command, &flag, given));
     };
 
-    let text = to_flag_value(argument, given)?;
     let is_switch = !argument.get_action().takes_values();
     if is_switch {
+        let text = to_flag_value(given)?;
         return Ok(text.parse::<bool>().context("expected true or false")?.into());
     }
+
     let is_list = argument.get_value_delimiter().is_some();
-    if is_list && text.is_empty() {
-        return Ok(Vec::<String>::new().into());
-    }
+    let mut command = command.clone();
+    let values = match given {
+        RawSetting::Array(elements) if is_list => {
+            // A comma separates the values of a string, but it is a part of an element.
+            command = command.mut_arg(name, |argument| argument.value_delimiter(None));
+            elements.iter().map(to_flag_value).collect::<Result<_, _>>()?
+        }
+        RawSetting::String(text) if is_list && text.is_empty() => Vec::new(),
+        single => vec![to_flag_value(single)?],
+    };
 
     // Parse a command line that has only this flag, and take the one setting from the result.
+    let flags = values.iter().map(|value| format!("{flag}={value}"));
     let matches = command
-        .clone()
-        .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
+        .try_get_matches_from(once("settings".to_owned()).chain(flags))
         .map_err(|error| to_single_line(&error))?;
     let parsed = ServerSettings::from_arg_matches(&matches)?;
     let settings = Value::serialize(parsed)?.into_dict().unwrap_or_default();
@@ -51,14 +61,9 @@ fn find_setting<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 /// Converts a TOML value to the string that would be passed to the flag.
-fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
+fn to_flag_value(given: &RawSetting) -> anyhow::Result<String> {
     match given {
         RawSetting::String(text) => Ok(text.clone()),
-        RawSetting::Array(items) if argument.get_value_delimiter().is_some() => {
-            let items: Vec<_> =
-                items.iter().map(|item| to_flag_value(argument, item)).collect::<Result<_, _>>()?;
-            Ok(items.join(","))
-        }
         RawSetting::Array(_) => Err(anyhow!("expected a single value, not a list")),
         RawSetting::Object(_) => Err(anyhow!("expected a plain value, not a table or a date")),
         other => Ok(other.to_string()),

@@ -101,10 +101,10 @@ fn json_output_includes_source_kind_and_source_name() {
 
 #[test]
 fn settings_that_serve_rejects_or_ignores_are_reported() {
-    let output = config(&[], &[("KVSTORE_MEMRY_MB", "100")]);
+    let output = config(&[], &[("KVSTORE_NO_SETTING", "100")]);
     expect_exit(&output, 0);
     assert!(
-        text(&output.stderr).contains("ignoring the unknown variable KVSTORE_MEMRY_MB"),
+        text(&output.stderr).contains("ignoring the unknown variable KVSTORE_NO_SETTING"),
         "{}",
         text(&output.stderr)
     );

@@ -225,10 +225,10 @@ fn settings_that_serve_would_reject_are_a_problem() {
         "{detail}: {advice}"
     );
     let mut command = kvstore(&["doctor", "--listen", &free_address()]);
-    command.current_dir(dir.path()).env("KVSTORE_MEMRY_MB", "100");
+    command.current_dir(dir.path()).env("KVSTORE_NO_SETTING", "100");
     let report = expect_exit(&run(command, b""), 0);
     assert!(
-        report.contains("WARNING  settings") && report.contains("KVSTORE_MEMRY_MB"),
+        report.contains("WARNING  settings") && report.contains("KVSTORE_NO_SETTING"),
         "{report}"
     );
 }

@@ -20,3 +20,4 @@ mod revisions;
 mod settings;
 mod text_files;
 mod tls;
+mod unknown_variables;

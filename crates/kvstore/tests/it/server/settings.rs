@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// The flags, the environment variables, and the text that the error must contain.
 type InvalidSettingCase =
@@ -230,11 +230,74 @@ fn unknown_or_invalid_setting_in_the_file_is_an_error() {
 }
 
 #[test]
+fn element_of_a_list_in_the_settings_file_keeps_its_meaning() {
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.path().join("kvstore.toml");
+    let config = |content: &str| {
+        std::fs::write(&file, content).expect("a file");
+        run(kvstore(&["config", "-o", "json", "--config", file.to_str().expect("UTF-8")]), b"")
+    };
+
+    for (name, given, expected) in [
+        ("cache_prefix", r#"["shop,preview/"]"#, r#"["shop,preview/"]"#),
+        ("cache_prefix", r#"["a:", ",b:", "-c,"]"#, r#"["a:",",b:","-c,"]"#),
+        ("cache_prefix", r#"["a:", "b:"]"#, "a:,b:"),
+        ("cache_prefix", r#""a:, b:""#, "a:,b:"),
+        ("allowed_hosts", r#"["a.example,b.example", "c"]"#, "a.example,b.example,c"),
+        ("cors_origins", r#"["https://a/, https://B"]"#, "https://a,https://b"),
+    ] {
+        let printed = expect_exit(&config(&format!("{name} = {given}")), 0);
+        let printed: serde_json::Value = serde_json::from_str(&printed).expect("JSON");
+        let settings = printed["settings"].as_array().expect("a list");
+        let setting = settings.iter().find(|setting| setting["name"] == name).expect(name);
+        assert_eq!(setting["value"], expected, "{name} = {given}");
+    }
+
+    for (content, code, message) in [
+        (r#"cache_prefix = ["a:,b:"]"#, 0, "is one prefix that contains a comma"),
+        (r#"cache_prefix = [["a:", "b:"]]"#, 2, "expected a single value"),
+        (r#"cache_prefix = [""]"#, 2, "would make every key evictable"),
+    ] {
+        let output = config(content);
+        expect_exit(&output, code);
+        assert!(text(&output.stderr).contains(message), "{content}: {}", text(&output.stderr));
+    }
+}
+
+#[test]
+fn cache_prefix_with_a_comma_does_not_make_other_keys_evictable() {
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.path().join("kvstore.toml");
+    std::fs::write(&file, "cache_prefix = ['shop,preview/']\ncache_max_mb = 1").expect("a file");
+    let arguments = ["--config", file.to_str().expect("UTF-8")];
+    let server = ServerProcess::start(&dir.path().join("data"), &arguments);
+
+    let durable = ["shop/orders/17", "preview/17"];
+    for key in durable {
+        expect_exit(&server.client(&["put", key, "kept"], b""), 0);
+    }
+    for number in 0..20 {
+        let key = format!("shop,preview/{number}");
+        expect_exit(
+            &server.client(&["put", &key, &"v".repeat(100_000), "--retries", "20"], b""),
+            0,
+        );
+    }
+
+    eventually("the oldest key of the cache is evicted", || {
+        server.client(&["get", "shop,preview/0"], b"").status.code() == Some(1)
+    });
+    for key in durable {
+        assert_eq!(expect_exit(&server.client(&["get", key], b""), 0), "kept");
+    }
+}
+
+#[test]
 fn unknown_variable_is_reported() {
     let dir = TempDir::new().expect("a directory");
     let server =
-        ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_MEMRY_MB", "100")]);
-    assert!(server.log().contains("KVSTORE_MEMRY_MB"), "{}", server.log());
+        ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_NO_SETTING", "100")]);
+    assert!(server.log().contains("KVSTORE_NO_SETTING"), "{}", server.log());
     server.stop();
 }
 
