@@ -39,7 +39,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let rejected = run_suggested(&problem, "archive discard", "", &["--yes"]);
     expect_exit(&rejected, 2);
     assert_contains_all(&text(&rejected.stderr), &["is the only restorable history"]);
-    put(&server, "k", "on the stale volume");
+    let (on_stale_volume, _) = put(&server, "k", "on the stale volume");
     let served = export_entries(&server);
     server.stop();
 
@@ -68,7 +68,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     eventually("the problem clears", || archive_health(&server)["problem"].is_null());
     assert_eq!(fixture.check(0).matches("restorable: ").count(), 1);
     assert_eq!(
-        fixture.restore_and_export(&["--at", &first_lost]),
+        fixture.restore_and_export(&["--at", &on_stale_volume]),
         served,
         "the records that both histories share must remain restorable after the discard"
     );
@@ -142,6 +142,7 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
     let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let server = fixture.serve("data");
     put(&server, "k", "1");
+    let first_missing = server.revision("k") + 1;
     server.stop();
     expect_exit(
         &run(
@@ -164,7 +165,7 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
     let leader =
         nodes.spawn(0, &[0, 1, 2], &["--archive", &fixture.location(), "--archive-every", "1"]);
     wait_until_archived(&leader);
-    wait_for_problem(&leader, &format!("revisions {lost} to {lost} of history"));
+    wait_for_problem(&leader, &format!("revisions {first_missing} to {lost} of history"));
 }
 
 #[test]
