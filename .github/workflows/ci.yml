@@ -20,16 +20,16 @@ jobs:
       CARGO_INCREMENTAL: 0
       CARGO_PROFILE_DEV_CODEGEN_UNITS: 1
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: ~/.cache/kvstore/rocksdb
           key: rocksdb-${{ hashFiles('.cargo/config.toml') }}
