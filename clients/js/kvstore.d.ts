@@ -1,5 +1,5 @@
-/** A string, bytes, or any JSON-serializable value. */
-export type Value = string | number | boolean | null | object;
+/** A string, bytes, a BigInt, or any JSON-serializable value. */
+export type Value = string | number | bigint | boolean | null | object;
 
 /** `Uint8Array<ArrayBuffer>`, which a `Blob` takes, in a form that TypeScript before 5.7 reads too. */
 export type Bytes = ReturnType<Uint8Array["slice"]>;
@@ -32,7 +32,10 @@ export interface WriteOptions extends CallOptions, Condition {
 /** A key with its value, revision and times. */
 export class Entry<T = any> {
   readonly key: string;
-  /** A string, bytes, or a JSON document. It is absent if only keys were requested, or if `elementsUrl` is set. */
+  /**
+   * A string, bytes, or a JSON document. It is absent if only keys were requested, or if `elementsUrl` is set.
+   * An integer is a BigInt if a Number would print it with other digits.
+   */
   readonly value: T;
   /** Set if the key holds a large Redis collection, which has no value. This is the path from which its elements can be read. */
   readonly elementsUrl?: string;
@@ -54,7 +57,7 @@ export type BatchItem = { key: string } & Condition &
     | { value: Value; contentType?: string; ttl?: number | "keep" }
     | { delete: true }
     | { check: true }
-    | { increment: number; ttl?: number | null; initialTtl?: number }
+    | { increment: number | bigint; ttl?: number | null; initialTtl?: number }
     | { merge: object; ttl?: number | null }
   );
 
@@ -185,7 +188,7 @@ export interface Hit {
 
 export interface Limiter {
   /** Counts a hit of a visitor, unless it is refused. */
-  hit(id: string | number, options?: CallOptions): Promise<Hit>;
+  hit(id: string | number | bigint, options?: CallOptions): Promise<Hit>;
 }
 
 export type Right = "read" | "write" | "admin" | "metrics" | "reserve";
@@ -243,13 +246,13 @@ export class KvStore {
   ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T>>;
   /** Stores values in batches and returns their number. The call is not atomic, and the timeout applies to each batch. */
   putMany(
-    pairs: Iterable<readonly [string | number, Value]> | Record<string, Value>,
+    pairs: Iterable<readonly [string | number | bigint, Value]> | Record<string, Value>,
     options?: CallOptions & { prefix?: string; ttl?: number },
   ): Promise<number>;
   /** Deletes a key and returns whether it existed. */
   delete(key: string, options?: CallOptions & Condition): Promise<boolean>;
   /** Adds to an integer. A missing key starts at 0, and `initialTtl` applies only if this call creates the key. */
-  increment(key: string, by?: number, options?: WriteOptions & { initialTtl?: number }): Promise<Entry>;
+  increment(key: string, by?: number | bigint, options?: WriteOptions & { initialTtl?: number }): Promise<Entry>;
   /** Updates fields of a JSON object, and removes those that are set to null. Returns null if the key is missing. */
   merge<T = any>(key: string, members: object, options?: WriteOptions): Promise<Entry<T> | null>;
   /** Sets a key's TTL in seconds, or clears it if `ttl` is null. Returns null if the key is missing. */
@@ -265,7 +268,7 @@ export class KvStore {
   /** Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown. */
   deletePrefix(prefix: string, options?: CallOptions): Promise<number>;
   /** Runs a Redis command and returns its reply. It is not retried if its outcome is unknown. */
-  redis<T = any>(command: readonly (string | number | ArrayBuffer | ArrayBufferView)[], options?: CallOptions): Promise<T>;
+  redis<T = any>(command: readonly (string | number | bigint | ArrayBuffer | ArrayBufferView)[], options?: CallOptions): Promise<T>;
   /** Calls `show` with all entries under a prefix in key order, now and after each change. Returns a function that stops it. */
   live<T = any>(
     prefix: string,

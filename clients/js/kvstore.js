@@ -4,7 +4,7 @@ import { CombinedGets } from "./combined-gets.js";
 import { ConditionFailed, KvError, LeaseLost } from "./errors.js";
 import { cached, lease } from "./lease.js";
 import { Limiter } from "./limiter.js";
-import { CALL, NO_READ, callOptions, check, checkCount, checkKey, checkRevision, checkWhole } from "./options.js";
+import { CALL, NO_READ, callOptions, check, checkCount, checkKey, checkRevision, checkWhole, nameOf } from "./options.js";
 import { Queue } from "./queue.js";
 import { SendOrder } from "./send-order.js";
 import { BASE, Transport, baseOf, withQuery } from "./transport.js";
@@ -115,8 +115,7 @@ export class KvStore {
     }
     // All are serialized first, so that a bad value stops the call before any is stored.
     const items = Array.from(new Map(pairs[Symbol.iterator] ? pairs : Object.entries(pairs)), ([name, value]) => {
-      checkKey(Number.isInteger(name) ? `${name}` : name);
-      return toJson(wireItem({ key: prefix + name, value, ttl }));
+      return toJson(wireItem({ key: prefix + nameOf(name), value, ttl }));
     });
     for (let from = 0, to = 0; from < items.length; from = to) {
       let chars = items[to++].length;

@@ -1,7 +1,7 @@
 /** A sliding-window rate limiter, shared with the Python client: a counter for each tenth of the window. The oldest counts in full. */
 
 import { fitKey } from "./helper-keys.js";
-import { CALL, check, checkCount, checkKey, namespace } from "./options.js";
+import { CALL, check, checkCount, nameOf, namespace } from "./options.js";
 
 const SLICES = 10;
 
@@ -21,12 +21,12 @@ export class Limiter {
 
   async hit(id, options = {}) {
     options = check(options, CALL);
-    checkKey(Number.isInteger(id) ? `${id}` : id, "visitor's id");
+    const visitor = nameOf(id, "visitor's id");
     const sliceMs = Math.ceil(this.#windowMs / SLICES);
     const now = () => Math.floor(Date.now() / sliceMs);
     const own = now();
     // Leave room for the latest slice that this hit may read.
-    const stem = fitKey(`${this.#prefix}:${id}`, `:${own + SLICES + 1}`.length);
+    const stem = fitKey(`${this.#prefix}:${visitor}`, `:${own + SLICES + 1}`.length);
     const keyOf = (slice) => `${stem}:${slice}`;
     const add = (by) => this.#kv.increment(keyOf(own), by, { initialTtl: Math.ceil(((SLICES + 2) * sliceMs) / 1000), ...options });
     // Count, then read, later slices too: of two concurrent hits at least one sees the other.

@@ -1,5 +1,7 @@
 /** Checks of what callers pass, before anything is sent. */
 
+import { replaceNumber } from "./numbers.js";
+
 export const CALL = ["signal", "timeoutMs", "retries"];
 
 /** An internal option for a call on which a lease depends. Neither a busy pool nor one dead connection may use up its time. */
@@ -56,8 +58,18 @@ export function checkRevision(options) {
 }
 
 export function checkKey(key, what = "key") {
-  if (typeof key !== "string" || key === "") throw new TypeError(`a ${what} must be a non-empty string; got ${JSON.stringify(key)}`);
+  if (typeof key !== "string" || key === "") throw new TypeError(`a ${what} must be a non-empty string; got ${JSON.stringify(key, replaceNumber)}`);
   checkWhole(key);
+}
+
+/**
+ * Converts a string or an integer to a key suffix.
+ * @type {(name: unknown, what?: string) => string}
+ */
+export function nameOf(name, what) {
+  const text = typeof name === "bigint" || Number.isInteger(name) ? `${name}` : name;
+  checkKey(text, what);
+  return text;
 }
 
 /** Refuses a lone surrogate in a string, because UTF-8 cannot represent it. */

@@ -3,6 +3,7 @@
 import { backoffMs, sleep } from "./backoff.js";
 import { ConditionFailed } from "./errors.js";
 import { fitKey } from "./helper-keys.js";
+import { parseJson, replaceNumber } from "./numbers.js";
 import { CALL, URGENT, callOptions, check, checkCount, namespace } from "./options.js";
 import { randomId } from "./transport.js";
 import { fromBase64, wireTtl, wireValue } from "./values.js";
@@ -119,17 +120,19 @@ export class Queue {
     const entry = await this.#kv.touch(key, null, patient);
     if (!entry) return;
     signal.throwIfAborted();
-    const { task, attempts: earlier = 0 } = decodedJob(entry.value) ?? {};
+    const earlier = entry.value?.attempts ?? 0;
     const job = { id: idOf(key), attempt: earlier + entry.version - 1, signal };
     try {
       if (job.attempt > attempts) throw new Error("the job's last worker stopped without a result");
       // The handler gets a copy, so that it cannot change the task of the next attempt.
-      await handle(structuredClone(task), job);
+      const copy = parseJson(JSON.stringify(entry.value ?? null, replaceNumber));
+      await handle(decodedJob(copy)?.task, job);
     } catch (error) {
       const delayMs = Math.min(firstDelayMs * 2 ** Math.min(job.attempt - 1, 32), BACKOFF_MS_MAX);
       const next = job.attempt < attempts ? this.#dueKey(job.id, delayMs) : `${this.#prefix}failed:${job.id}`;
+      const fields = entry.value?.task === undefined ? { task: null } : entry.value;
       // A surrogate in the message must not keep the failure from being recorded.
-      const value = { ...taskFields(task ?? null), attempts: Math.min(job.attempt, attempts), error: String(error).toWellFormed() };
+      const value = { ...fields, attempts: Math.min(job.attempt, attempts), error: String(error).toWellFormed() };
       onError(error, job);
       await this.#kv.batch([{ key, delete: true, ifRevision: entry.revision }, { key: next, value }], patient);
       return;

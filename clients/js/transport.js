@@ -3,6 +3,7 @@
 import { onAbort } from "./abort.js";
 import { backoffMs, sleep, startTimer } from "./backoff.js";
 import { ConditionFailed, KvError } from "./errors.js";
+import { parseJson } from "./numbers.js";
 import { URGENT } from "./options.js";
 import { REQUESTS_MAX, Slots } from "./slots.js";
 
@@ -273,8 +274,9 @@ function listed({ detail, errors = [] }) {
 
 function parsed(text) {
   try {
-    return JSON.parse(text);
-  } catch {
+    return parseJson(text);
+  } catch (error) {
+    if (error.name !== "SyntaxError") throw error;
     return undefined;
   }
 }

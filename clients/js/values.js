@@ -1,6 +1,7 @@
 /** Entries, values and conditions, between their forms in JavaScript and on the wire. */
 
 import { KvError } from "./errors.js";
+import { SOURCES, parseJson, replaceNumber } from "./numbers.js";
 import { checkWhole } from "./options.js";
 
 const JSON_TYPE = "application/json";
@@ -20,6 +21,7 @@ export class Entry {
     this.key = wire.key;
     if (wire.elements_url) this.elementsUrl = wire.elements_url;
     else if ("value" in wire) this.value = wire.encoding === "base64" ? fromBase64(wire.value) : wire.value;
+    if (wire[SOURCES]) this[SOURCES] = wire[SOURCES];
 
     let type = wire.content_type;
     if (type?.endsWith(BYTES_PARAMETER)) {
@@ -40,7 +42,8 @@ export class Entry {
     checkHasValue(this);
     if (this.value instanceof Uint8Array) return this.value;
     const isText = typeof this.value === "string" && this.contentType !== JSON_TYPE;
-    return new TextEncoder().encode(isText ? this.value : JSON.stringify(this.value));
+    if (isText) return new TextEncoder().encode(this.value);
+    return new TextEncoder().encode(JSON.stringify(replaceNumber.call(this, "value", this.value), replaceNumber));
   }
 }
 
@@ -95,11 +98,12 @@ export function wireArgument(argument) {
 }
 
 /**
- * Decodes a Redis reply in which all strings but the status OK are base64.
+ * Decodes a Redis reply in which all strings but the status OK are base64. A binary string may also have the form `{ base64 }`.
  * @type {(wire: unknown, asBytes?: boolean) => unknown}
  */
 export function replyOf(wire, asBytes) {
   if (Array.isArray(wire)) return wire.map((element) => replyOf(element, asBytes));
+  if (wire?.base64) return fromBase64(wire.base64);
   if (typeof wire !== "string") return wire;
   if (wire !== "OK" && (wire.length % 4 || /[^\w+/=]/.test(wire))) {
     const detail = "a Redis reply is not base64; check whether a proxy removes the Upstash-Encoding header";
@@ -116,8 +120,8 @@ export function replyOf(wire, asBytes) {
  * @returns {unknown}
  */
 export function valueAsRead({ value, contentType }, asBytes) {
-  if (!(value instanceof Uint8Array)) return new Entry(JSON.parse(toJson(wireValue(value))), asBytes).value;
-  return contentType === JSON_TYPE ? JSON.parse(new TextDecoder().decode(value)) : value;
+  if (!(value instanceof Uint8Array)) return new Entry(parseJson(toJson(wireValue(value))), asBytes).value;
+  return contentType === JSON_TYPE ? parseJson(`[${new TextDecoder().decode(value)}]`)[0] : value;
 }
 
 /**
@@ -145,6 +149,9 @@ export function bytesOf(value) {
 /** JSON, or a TypeError where it would leave something out or change it in silence. */
 export function toJson(document) {
   const json = JSON.stringify(document, function (name, value) {
+    const exact = replaceNumber.call(this, name, value);
+    if (!Object.is(exact, value)) return exact;
+
     const given = this[name];
     const isNoNumber = typeof given === "number" && !Number.isFinite(given);
     if (isNoNumber || bytesOf(given) || isOpaque(value)) {

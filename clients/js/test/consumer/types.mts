@@ -20,6 +20,9 @@ export async function use(kv = new KvStore("/", { fetch })) {
   const day: Date = (await kv.put("day", new Date())).value;
   await kv.put("facts", [entries[0].value + (await queue.length()), nextCursor?.length, theme, day, await kv.exists("a"), (await kv.get("a"))?.version]);
   await kv.redis(["RPUSH", "jobs", stored.bytes(), new ArrayBuffer(1), entries[0].elementsUrl ?? 1]);
+  const id = (await kv.put("id", BigInt(1))).value;
+  await kv.batch([{ key: "id", increment: id }, { key: "copy", value: id }]);
+  await Promise.all([kv.increment("id", id), kv.redis(["INCRBY", "id", id]), kv.putMany([[id, id]]), kv.limiter("ids", { limit: 1, windowMs: 1 }).hit(id)]);
   // @ts-expect-error: the prefix is an option
   kv.list("user:");
   const titles: string[] = useLive<{ title: string }>(kv, "todo/").entries.map(({ value }) => value.title);
