@@ -1,9 +1,10 @@
 /** Sends requests with `node:http`, which costs a fraction of `fetch`. It never retries, redirects or changes a URL's encoding. */
 
 import { Buffer } from "node:buffer";
-import { Agent as HttpAgent, globalAgent, request as httpRequest } from "node:http";
+import { Agent as HttpAgent, request as httpRequest } from "node:http";
 import { Agent as HttpsAgent, request as httpsRequest } from "node:https";
 import { isIP } from "node:net";
+import { getBuiltinModule } from "node:process";
 import { urlToHttpOptions } from "node:url";
 import { gunzipSync } from "node:zlib";
 
@@ -19,39 +20,59 @@ const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS_MAX, maxFreeSockets: I
 const idleSince = new WeakMap();
 let idleCheckedAt = 0;
 
-const HTTP = { request: httpRequest, agent: recordingIdleTimes(new HttpAgent(AGENT_OPTIONS)) };
-const HTTPS = { request: httpsRequest, agent: recordingIdleTimes(new HttpsAgent(AGENT_OPTIONS)) };
+// `http.setGlobalProxyFromEnv` replaces a module's `globalAgent`, but an import of that name would keep the previous agent.
+const HTTP = { request: httpRequest, agent: recordingIdleTimes(new HttpAgent(AGENT_OPTIONS)), builtin: getBuiltinModule("node:http") };
+const HTTPS = { request: httpsRequest, agent: recordingIdleTimes(new HttpsAgent(AGENT_OPTIONS)), builtin: getBuiltinModule("node:https") };
 
 /**
  * @typedef {{ method: string, headers: Record<string, string | number>, body?: string | Uint8Array }} Init
  * @typedef {{ status?: number, headers: { get: (name: string) => unknown }, text: string, json?: unknown }} Received
  * @typedef {{ response: Promise<Received>, cancel: () => void, isRepeated?: boolean }} Started
  * @typedef {{ needsNewConnection?: boolean, reusesAddress?: boolean }} Connection
- * @typedef {(url: string, init: Init, connection: Connection) => Started} Start
+ * @typedef {(url: string, init: Init, connection: Connection) => Started | undefined} Start
  */
 
 /**
- * Returns the function that starts a request, or undefined if `fetch` must send it through the environment's proxy.
+ * Returns the function that starts a request. That function returns undefined if `fetch` must send the request through a proxy.
  * @param {string} base
- * @returns {Start | undefined}
+ * @returns {Start}
  */
 export function connect(base) {
   const server = new URL(base);
-  if (usesProxy(server)) return undefined;
-
   const { hostname, port, protocol } = urlToHttpOptions(server);
-  const { request, agent } = protocol === "https:" ? HTTPS : HTTP;
+  const { request, agent, builtin } = protocol === "https:" ? HTTPS : HTTP;
   const pathStart = server.origin.length;
   /** @type {string | undefined} */
   let lastAddress;
+  /** @type {HttpAgent | undefined} */
+  let globalAgent;
+  let isProxied = false;
 
   return (url, { method, headers, body }, { needsNewConnection, reusesAddress }) => {
+    // A program may set or remove its proxy at any time.
+    if (globalAgent !== builtin.globalAgent) {
+      globalAgent = builtin.globalAgent;
+      isProxied = usesProxy(server, globalAgent);
+    }
+    if (isProxied) return undefined;
+
     closeOldConnections();
 
     // A lookup waits for the thread pool of Node.js, which the program's own work may fill.
     const lookup = reusesAddress && lastAddress ? lookupOf(lastAddress) : undefined;
     const path = url.slice(pathStart);
-    const options = { hostname, port, method, headers, path, lookup, autoSelectFamily: true, agent: needsNewConnection ? false : agent };
+    const options = {
+      hostname,
+      port,
+      method,
+      headers,
+      path,
+      lookup,
+      autoSelectFamily: true,
+      agent: needsNewConnection ? false : agent,
+      // No other mode reads a folded header. Strict parsing protects proxies from smuggled messages, but a client forwards none.
+      insecureHTTPParser: true,
+    };
     const outgoing = request(options);
     // Some firewalls reject requests without this header.
     outgoing.setHeader("User-Agent", "kvstore-client");
@@ -62,9 +83,10 @@ export function connect(base) {
   };
 }
 
-/** @type {(server: URL) => boolean} */
-function usesProxy(server) {
-  const variables = process.env.NODE_USE_ENV_PROXY === "1" ? process.env : Reflect.get(globalAgent, "options")?.proxyEnv;
+/** @type {(server: URL, globalAgent: HttpAgent) => boolean} */
+function usesProxy(server, globalAgent) {
+  const environment = process.env.NODE_USE_ENV_PROXY === "1" ? process.env : undefined;
+  const variables = Reflect.get(globalAgent, "options")?.proxyEnv ?? environment;
   return Boolean(variables) && !bypassesProxy(server, variables.no_proxy || variables.NO_PROXY || "");
 }
 

@@ -127,7 +127,7 @@ export class Transport {
    * @returns {Promise<{ response?: import("./node-http.js").Received, failure?: KvError, isRepeated?: boolean }>}
    */
   async #attempt(url, init, { signal, ms, bypassesPool, isUrgent, connection, kind, isList }) {
-    this.#start ??= this.#connect?.(this.base) ?? ((url, init) => startFetch(this.fetch ?? fetch, url, init));
+    this.#start ??= this.#connect?.(this.base);
     let started, turn, timer;
     let isLate = false;
     const stop = () => {
@@ -152,7 +152,7 @@ export class Transport {
       // Earlier calls that share a request leave in the next microtask.
       if (!kind && !isList && this.#calls?.closeGroups()) await undefined;
 
-      const startAlone = () => this.#start(url, init, connection);
+      const startAlone = () => this.#start?.(url, init, connection) ?? startFetch(this.fetch ?? fetch, url, init);
       started = kind ? this.#calls.start(kind, { path: url.slice(this.base.length), init, end: turn.end, startAlone }) : startAlone();
       return { response: await started.response, isRepeated: started.isRepeated };
     } catch (cause) {
@@ -210,7 +210,7 @@ function serverInit(url) {
   return init;
 }
 
-/** @type {(fetch: Function, url: string, init: object) => ReturnType<import("./node-http.js").Start>} */
+/** @type {(fetch: Function, url: string, init: object) => import("./node-http.js").Started} */
 function startFetch(fetch, url, init) {
   const controller = new AbortController();
   const receive = async () => {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { getEventListeners, once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { after, before, describe, test } from "node:test";
 import { promisify } from "node:util";
@@ -79,6 +80,51 @@ describe("the entry points", () => {
     assert.equal(await printed(server.url, "kv.get('none')", env), "null");
     await assert.rejects(printed("http://store.invalid", "kv.get('none')", env));
     assert.match(greetings[0], /store\.invalid/);
+  });
+
+  test("a proxy that the program sets or removes applies from then on", async () => {
+    let greetings;
+    const proxy = createServer((socket) => socket.once("data", (data) => (greetings.push(`${data}`), socket.end("HTTP/1.1 403 No\r\n\r\n"))));
+    await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
+    const address = `http://127.0.0.1:${proxy.address().port}`;
+    const set = (variables) => `process.getBuiltinModule("http").setGlobalProxyFromEnv(${JSON.stringify(variables)})`;
+    // A direct request ends with the lookup, so no name server is asked.
+    const failLookups = `process.getBuiltinModule("dns").lookup = (name, options, done) => done(new Error("direct"))`;
+    const get = "await kv.get('none').catch(() => {})";
+    const bypassed = { NODE_USE_ENV_PROXY: "1", HTTP_PROXY: address, NO_PROXY: "*" };
+
+    const cases = [
+      ["http://store.invalid", [set({ HTTP_PROXY: address }), get], 1],
+      ["https://store.invalid", [set({ HTTPS_PROXY: address }), get], 1],
+      ["http://store.invalid", [get, set({ HTTP_PROXY: address }), get], 1],
+      ["http://store.invalid", [`globalThis.restore = ${set({ HTTP_PROXY: address })}`, get, "restore()", get], 1],
+      ["http://store.invalid", [set({ HTTP_PROXY: address, NO_PROXY: "other" }), get], 1, bypassed],
+      ["http://store.invalid", [set({ HTTP_PROXY: address, NO_PROXY: "invalid" }), get], 0],
+      ["https://store.invalid", [set({ HTTP_PROXY: address }), get], 0],
+      [server.url, [set({ HTTP_PROXY: address }), get], 0],
+    ];
+    for (const [url, steps, count, env] of cases) {
+      greetings = [];
+      await printed(url, `(${failLookups}, ${steps})`, env);
+      assert.equal(greetings.length, count, `${url}: ${steps}`);
+    }
+  });
+
+  test("a proxy's unusual response is read, and a truncated one is not", async (t) => {
+    let reply;
+    const proxy = createServer((socket) => socket.once("data", () => socket.end(reply)));
+    await once(proxy.listen(0, "127.0.0.1"), "listening");
+    t.after(() => proxy.close());
+
+    for (const [name, response] of Object.entries(JSON.parse(readFileSync(new URL("../../tests/responses.json", import.meta.url))))) {
+      // The next request must not race with the end of this connection.
+      const whole = response.replace("\n", "\nConnection: close\r\n");
+      const client = new node.KvStore(`http://127.0.0.1:${proxy.address().port}`, { retries: 0 });
+      reply = whole;
+      assert.deepEqual(await client.tokens(), [], name);
+      reply = whole.slice(0, -5);
+      await assert.rejects(client.tokens(), { code: "unreachable" }, name);
+    }
   });
 
   test("large values survive with and without Buffer, and an early refusal is reported", async () => {
