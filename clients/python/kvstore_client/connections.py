@@ -66,31 +66,24 @@ class Pool:
     def __init__(self, route: Route) -> None:
         self._route = route
         self._slots = Slots()
-        self._lock = threading.RLock()
-        self._transport: Transport | None = None
+        # This holds at most one transport. A dict changes atomically, whereas an interruption could leave a lock held.
+        self._shared: dict[None, Transport] = {}
 
     def send(self, attempt: Attempt) -> Response:
         if attempt.needs_new_connection:
             with closing(self._open()) as transport:
                 return transport.send(attempt)
         if attempt.bypasses_pool:
-            return self._shared().send(attempt)
-        attempt = self._slots.acquire(attempt)
-        try:
-            return self._shared().send(attempt)
-        finally:
-            self._slots.release()
+            return self._send_now(attempt)
+        return self._slots.run(self._send_now, attempt)
 
     def close(self) -> None:
-        with self._lock:
-            transport, self._transport = self._transport, None
-        if transport:
+        if transport := self._shared.pop(None, None):
             transport.close()
 
-    def _shared(self) -> Transport:
-        with self._lock:
-            self._transport = self._transport or self._open()
-            return self._transport
+    def _send_now(self, attempt: Attempt) -> Response:
+        transport = self._shared.get(None) or self._shared.setdefault(None, self._open())
+        return transport.send(attempt)
 
     def _open(self) -> Transport:
         check_header("token", self._route.headers.get("Authorization", ""))

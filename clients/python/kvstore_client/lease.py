@@ -77,10 +77,16 @@ class Lease(_Lease):
         self._run(self._acquire())
         self._is_given_up = False
         self._open_blocks = _this_thread.leases
-        self._open_blocks.add(self)
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._keep, name=f"lease {self.key}", daemon=True)
-        self._thread.start()
+        try:
+            self._open_blocks.add(self)
+            self._thread.start()
+        except BaseException:
+            # After an interruption, `__exit__` is not called, so the thread would renew the lease forever.
+            self._ended.set()
+            self._open_blocks.discard(self)
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

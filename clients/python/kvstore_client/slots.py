@@ -6,45 +6,71 @@ import asyncio
 import threading
 import time
 from collections import deque
+from contextlib import suppress
+from typing import Callable
 
-from .transports import Attempt, NoResponse
+from .transports import Attempt, NoResponse, Response
 
 REQUESTS_MAX = 100
 
 
 class Slots:
-    """A first-in, first-out semaphore for threads."""
+    """A first-in, first-out semaphore for threads, in which the oldest calls have the slots.
+
+    A signal handler may raise an exception or make another call between any two statements, so there is neither a counter nor a mutex.
+    Each call is instead represented by a lock that it holds while it runs. The interpreter releases that lock even if the call's own
+    cleanup is interrupted, and other calls then remove it.
+    """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._free = REQUESTS_MAX
-        self._waiting: deque[threading.Event] = deque()
+        self._calls: dict[threading.Lock, None] = {}
+        #: The lock on which each waiting call blocks.
+        self._turns: dict[threading.Lock, threading.Lock] = {}
 
-    def acquire(self, attempt: Attempt) -> Attempt:
-        """Waits for a slot, and returns the attempt with the time that it has left."""
-        with self._lock:
-            if self._free:
-                self._free -= 1
-                return attempt
-            turn = threading.Event()
-            self._waiting.append(turn)
+    def run(self, send: Callable[[Attempt], Response], attempt: Attempt) -> Response:
+        """Waits for a slot, and sends the attempt with the time that it has left."""
+        call = threading.Lock()
+        with call:
+            try:
+                self._calls[call] = None
+                if len(self._calls) > REQUESTS_MAX:
+                    attempt = self._wait(call, attempt)
+                return send(attempt)
+            finally:
+                self._remove(call)
+                if self._turns:
+                    self._wake_oldest()
+
+    def _wait(self, call: threading.Lock, attempt: Attempt) -> Attempt:
         end = time.monotonic() + attempt.timeout
-        try:
-            return _after_waiting(attempt, end, turn.wait(attempt.timeout))
-        except BaseException:
-            with self._lock:
-                if not turn.is_set():
-                    self._waiting.remove(turn)
-            if turn.is_set():
-                self.release()
-            raise
+        turn = threading.Lock()
+        turn.acquire()
+        self._turns[call] = turn
 
-    def release(self) -> None:
-        with self._lock:
-            if self._waiting:
-                self._waiting.popleft().set()
-            else:
-                self._free += 1
+        # A slot may have become free before the turn was registered.
+        self._wake_oldest()
+        has_slot = turn.acquire(timeout=attempt.timeout)
+        del self._turns[call]
+        return _after_waiting(attempt, end, has_slot)
+
+    def _wake_oldest(self) -> None:
+        slots_left = REQUESTS_MAX
+        for call in self._calls.copy():
+            if not call.locked():
+                self._remove(call)
+                continue
+
+            if turn := self._turns.get(call):
+                # Another thread may have woken the call already.
+                with suppress(RuntimeError):
+                    turn.release()
+            slots_left -= 1
+            if not slots_left:
+                return
+
+    def _remove(self, call: threading.Lock) -> None:
+        self._turns.pop(call, None)
+        self._calls.pop(call, None)
 
 
 class AsyncSlots:
