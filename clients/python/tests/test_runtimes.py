@@ -192,9 +192,9 @@ class Runtimes(WithServer):
             kv = kvstore_client.KvStore({secure.url!r}, verify={str(secure.data / "tls/cert.pem")!r}, retries=0)
             from gevent import monkey
             monkey.patch_all()
-            print(kv.get("none"))"""
+            print(kv.get("none"), kv.put("large", bytes(15 << 20)).version)"""
         done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
-        self.assertEqual(done.stdout, "None\n", done.stderr)
+        self.assertEqual(done.stdout, "None 1\n", done.stderr)
 
     def test_threads_that_leave_their_event_loops_open_leak_no_sockets(self):
         gc.collect()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import gzip
+import json
 import os
 import select
 import socket
@@ -17,6 +18,7 @@ import warnings
 from base64 import b64encode
 from contextlib import contextmanager, suppress
 from itertools import product
+from pathlib import Path
 from unittest.mock import patch
 from urllib.parse import urlsplit
 
@@ -139,6 +141,23 @@ class Transports(WithServer):
                     self.assertEqual(await finished(kv.tokens()), [])
                 else:
                     self.assertEqual((await self.failure(kv.tokens)).code, "unreachable")
+                await finished(kv.close())
+
+    async def test_an_unusual_response_of_a_proxy_is_read(self):
+        responses = json.loads((Path(__file__).parents[2] / "tests/responses.json").read_text())
+        for client, (name, response), step in product(CLIENTS, responses.items(), (1, 1000)):
+            cookies = []
+
+            def handle(request, response=response, step=step, cookies=cookies):
+                cookies.append(request.headers.get("Cookie", ""))
+                request.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                for start in range(0, len(response), step):
+                    request.wfile.write(response[start : start + step].encode())
+
+            with self.subTest(name, client=client, step=step), Mock(handle) as mock:
+                kv = client(mock.url, retries=0)
+                self.assertEqual([await finished(kv.tokens()) for _ in range(2)], [[], []])
+                self.assertEqual(cookies[1], "node=a b" if "cookie" in name else "")
                 await finished(kv.close())
 
     async def test_an_idle_connection_that_the_server_has_closed_is_not_used(self):

@@ -60,13 +60,15 @@ class AsyncDirectTransport:
 
     async def _open_connection(self, timeout: float) -> _Connection:
         end = time.monotonic() + timeout
-        connected = await _connect_to_any(AddressTurns(await self._look_up(), end))
+        opened = await _connect_to_any(AddressTurns(await self._look_up(), end))
+        connected = _Socket(fileno=opened.detach())
 
         tls: dict[str, Any] = {}
         if self._origin.context:
             # The caller's timeout comes first.
             tls = {"ssl": self._origin.context, "server_hostname": self._origin.certified_name, "ssl_handshake_timeout": timeout + 1}
-        _, connection = await asyncio.get_running_loop().create_connection(lambda: _Connection(self._open), sock=connected, **tls)
+        loop = asyncio.get_running_loop()
+        _, connection = await loop.create_connection(lambda: _Connection(self._open, connected), sock=connected, **tls)
         return connection
 
     async def _look_up(self) -> list[Any]:
@@ -99,11 +101,37 @@ async def _connect_to_any(turns: AddressTurns) -> socket.socket:
                 raise
 
 
+class _Socket(socket.socket):
+    """Discards what it cannot send to a closed connection.
+
+    A server that refuses a large body may respond and close without reading it. After a failed send, asyncio would close the socket
+    without reading that response. With this class, it keeps reading until it finds the response or the end of the connection.
+    """
+
+    has_discarded = False
+
+    def send(self, data: Any, *options: Any) -> int:
+        try:
+            return super().send(data, *options)
+        except ConnectionError:
+            self.has_discarded = True
+            return len(data)
+
+    def sendmsg(self, buffers: Any, *options: Any) -> int:
+        pieces = list(buffers)
+        try:
+            return super().sendmsg(pieces, *options)
+        except ConnectionError:
+            self.has_discarded = True
+            return sum(map(len, pieces))
+
+
 class _Connection(asyncio.Protocol):
-    def __init__(self, all_open: set[_Connection]) -> None:
+    def __init__(self, all_open: set[_Connection], connected: _Socket) -> None:
         self.reader = ResponseReader()
         self.is_open = False
         self._all_open = all_open
+        self._socket = connected
         self._loop = asyncio.get_running_loop()
         self._transport: Any = None
         #: The response of the current request, or None while the connection is idle.
@@ -164,7 +192,7 @@ class _Connection(asyncio.Protocol):
             return
 
         # A server may refuse a large body without reading it.
-        if self._unsent or self._transport.get_write_buffer_size():
+        if self._unsent or self._transport.get_write_buffer_size() or self._socket.has_discarded:
             self.reader.is_reusable = False
         waiter, self._waiter = self._waiter, None
         if not waiter.done():

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import select
+import selectors
 import socket
 import ssl
 import time
 import weakref
+from contextlib import suppress
 from functools import partial
 from typing import Any, Callable
 
-from . import PIECE_BYTES, Attempt, NoResponse, Response, Route, pieces_of
+from . import PIECE_BYTES, Attempt, NoResponse, Response, Route
 from .messages import FAILURES, Origin, ResponseReader
 from .sockets import AddressTurns, IdleConnections, look_up
 
 READ_BYTES = 1 << 16
+NOT_READY = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class DirectTransport:
@@ -94,26 +97,50 @@ class _Connection:
             self._socket.settimeout(timeout)
             self._timeout = timeout
         self.reader.start()
-        is_sent = self._send(head, body or b"")
 
+        if body and len(body) > PIECE_BYTES:
+            self._socket.sendall(head)
+            if refusal := self._upload(body):
+                self.reader.is_reusable = False
+                return refusal
+        else:
+            self._socket.sendall(head + (body or b""))
+        return self._receive()
+
+    def _receive(self) -> Response:
         while (response := self.reader.feed(self._socket.recv(READ_BYTES))) is None:
             pass
-        self.reader.is_reusable &= is_sent
         return response
 
-    def _send(self, head: bytes, body: bytes) -> bool:
-        if len(body) <= PIECE_BYTES:
-            self._socket.sendall(head + body)
-            return True
+    def _upload(self, body: bytes) -> Response | None:
+        """Sends a large body. Returns the response if the server refuses the body without reading all of it."""
+        unsent = memoryview(body)
+        self._socket.setblocking(False)
+        while unsent:
+            try:
+                unsent = unsent[self._socket.send(unsent[:PIECE_BYTES]) :]
+            except NOT_READY:
+                if response := self._wait_for_room():
+                    return response
+            except (ConnectionError, ssl.SSLError):
+                # The server may have responded before it closed the connection.
+                self._socket.settimeout(self._timeout)
+                return self._receive()
 
-        self._socket.sendall(head)
-        try:
-            for piece in pieces_of(body):
-                self._socket.sendall(piece)
-        except (ConnectionError, ssl.SSLEOFError):
-            # A server that refuses a large body may respond and close without reading it.
-            return False
-        return True
+        self._socket.settimeout(self._timeout)
+        return None
+
+    def _wait_for_room(self) -> Response | None:
+        """Waits until the socket can send or receive, and returns the response if it is complete."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._socket, selectors.EVENT_READ | selectors.EVENT_WRITE)
+            if not selector.select(self._timeout):
+                raise socket.timeout("timed out")
+
+        # A readable socket may contain only TLS's own messages.
+        with suppress(*NOT_READY):
+            return self.reader.feed(self._socket.recv(READ_BYTES))
+        return None
 
 
 def _poller_of(connected: socket.socket) -> Callable[[], list[Any]]:

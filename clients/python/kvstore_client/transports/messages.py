@@ -76,6 +76,11 @@ class ResponseReader:
 
     def __init__(self) -> None:
         self._parser = HttpResponseParser(self)
+        # Proxies send folded headers and other forms that HTTP libraries accept. Strict parsing protects against smuggled messages, but a
+        # client forwards none.
+        self._parser.set_dangerous_leniencies(
+            lenient_headers=True, lenient_optional_cr_before_lf=True, lenient_chunked_length=True, lenient_spaces_after_chunk_size=True
+        )
         self.cookies: list[str] = []
         #: Whether the connection may carry another request.
         self.is_reusable = False
