@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -12,6 +11,7 @@ from urllib.parse import quote
 from .errors import ConditionFailed, KvError
 from .exchange import Flow, Options, Request, check_header, json_request, send
 from .json_forms import check_whole, pairs_of, to_json
+from .long_numbers import from_json
 from .values import (
     BYTES,
     NO_DEFAULT,
@@ -104,7 +104,7 @@ def put_request(key: str, value: Value, ttl: Duration | str | None, content_type
 def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -> Flow[Value]:
     """Stores a computed value, and returns it in the form that later reads return."""
     if not isinstance(value, BYTES):
-        value = json.loads(json_request("PUT", path_of(key), {"value": value}).body or b"")["value"]
+        value = from_json(to_json(value))
     stored = (yield from put(options, key, value, ttl, None, {})).value
     if isinstance(stored, str) and options.as_bytes:
         return stored.encode()

@@ -5,7 +5,6 @@ A flow is a generator that yields requests and delays, and receives responses. I
 
 from __future__ import annotations
 
-import json
 import logging
 import math
 import os
@@ -20,6 +19,7 @@ from urllib.parse import urlencode
 
 from .errors import ConditionFailed, KvError
 from .json_forms import check_whole, to_json
+from .long_numbers import from_json
 from .transports import Attempt, NoResponse, Response
 
 T = TypeVar("T")
@@ -36,6 +36,12 @@ URGENT_ATTEMPTS = 3
 URGENT_ATTEMPT_SECONDS_MIN = 0.5
 #: A call with a longer body would hold up the others in a shared request.
 SHARED_BODY_BYTES_MAX = 8 << 10
+#: For each error of strict verification, the certificate that causes it and the extension that it needs.
+STRICT_CERTIFICATE_FAULTS = {
+    "CA cert does not include key usage extension": ("the CA certificate", "keyUsage=critical,keyCertSign,cRLSign"),
+    "Basic Constraints of CA cert not marked critical": ("the CA certificate", "basicConstraints=critical,CA:TRUE"),
+    "Missing Authority Key Identifier": ("the server's certificate", "authorityKeyIdentifier=keyid"),
+}
 
 log = logging.getLogger("kvstore_client")
 
@@ -200,7 +206,7 @@ def _unanswered(url: str, error: NoResponse) -> KvError:
     reason = str(error)
     if error.is_timeout:
         reason = "the request timed out" if error.was_sent else f"the request timed out before it was sent ({error})"
-    advice = "; check the URL, and specify a private CA certificate with verify=" if is_untrusted else ""
+    advice = f"; {_certificate_advice(reason)}" if is_untrusted else ""
     failed = KvError(
         f"no response from {url}: {reason}{advice}",
         code="timeout" if error.is_timeout else "unreachable",
@@ -216,9 +222,17 @@ def _is_untrusted(error: NoResponse) -> bool:
     return not error.was_sent and re.search("CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE", str(error)) is not None
 
 
+def _certificate_advice(reason: str) -> str:
+    for fault, (certificate, extension) in STRICT_CERTIFICATE_FAULTS.items():
+        if fault in reason:
+            remedy = f"create {certificate} again, with the same key and the openssl option -addext {extension}"
+            return f"Python 3.13 and later are strict about this, so {remedy}"
+    return "check the URL, and specify a private CA certificate with verify="
+
+
 def _read(url: str, answer: Response, request: Request, server: Server) -> Any:
     try:
-        said = {} if answer.status == 204 else json.loads(answer.body.decode()) if answer.parsed is None else answer.parsed
+        said = {} if answer.status == 204 else from_json(answer.body.decode()) if answer.parsed is None else answer.parsed
     except ValueError:
         said = None
     first = said[0] if isinstance(said, list) and said else said

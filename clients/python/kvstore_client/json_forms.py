@@ -13,11 +13,13 @@ from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
+from .long_numbers import encode_exactly
+
 
 def to_json(document: Any) -> str:
     """Serializes a value as JSON, or raises TypeError or ValueError."""
     try:
-        text = _ENCODER.encode(document)
+        text = encode_exactly(_ENCODER, document)
     except ValueError as error:
         if "Out of range float" not in str(error):
             raise

@@ -135,9 +135,11 @@ def media_type_for_bytes(data: bytes, content_type: str | None) -> str | None:
 
 
 def reply_of(wire: Any, as_bytes: bool) -> Any:
-    """Decodes a Redis reply in which all strings but the status OK are base64."""
+    """Decodes a Redis reply in which all strings but the status OK are base64. A binary string may also have the form `{"base64": ...}`."""
     if isinstance(wire, list):
         return [reply_of(element, as_bytes) for element in wire]
+    if isinstance(wire, dict):
+        return b64decode(wire["base64"])
     if not isinstance(wire, str):
         return wire
     try:

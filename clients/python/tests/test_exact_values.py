@@ -134,6 +134,11 @@ class ExactValues(WithServer):
         self.kv.put("job", b"\xff\0")
         self.assertEqual(self.kv.redis(["GETDEL", "job"]), b"\xff\0")
 
+    async def test_a_redis_string_in_the_form_of_an_object_is_read_as_bytes(self) -> None:
+        for kv in self.clients:
+            with scripted([(200, {}, {"result": [{"base64": "/wA="}, [{"base64": "/g=="}], 1, None]})], []) as mock:
+                self.assertEqual(await result_of(type(kv)(mock.url).redis(["LPOP", "jobs", 2])), [b"\xff\0", [b"\xfe"], 1, None])
+
     def test_a_lone_surrogate_is_refused_before_anything_is_sent(self) -> None:
         requests: list[Any] = []
         with scripted([], requests) as mock, KvStore(mock.url, retries=0) as kv:
