@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs the PyPI, npm and conda-forge packages of the tests into target/packages, so that no test
 # downloads anything. A set of packages is installed again only if its versions change.
-# Usage: scripts/install-packages.sh [lint|system|redis|queues|generators]
+# Usage: scripts/install-packages.sh [lint|system|redis|pythons|queues|generators]
 #   lint    the linters and type checkers for `make lint`, and cargo-deny
 #   system  the packages for `make test-system`, the tortures and the benchmarks
 #   redis   Redis 8 and Valkey for `make test-system` and `make test-redis`, which needs micromamba
+#   pythons  the oldest and the newest Python for the client's tests in `make test-system`, which needs micromamba
 #   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
 #   generators  the client generators for `make test-generators`, and .NET, which needs micromamba
 set -euo pipefail
@@ -69,6 +70,17 @@ python_client() {
     bin/python -c 'import aiohttp, fastapi, httptools, httpx, pandas'
 }
 
+# Usage: other_python REQUIREMENTS VERSION
+# The shared pip may not run on this version, so the environment has its own.
+other_python() {
+    printf '%s\n' "python=$2" pip >conda.txt
+    from_conda_forge conda.txt
+    bin/python -m pip --quiet --disable-pip-version-check install --root-user-action ignore \
+        --no-warn-script-location --no-compile --no-deps --requirement "$1"
+    # The client's tests write no bytecode, so compile the modules that they import.
+    bin/python -c 'import fastapi, httptools, httpx, pandas'
+}
+
 generators() { PYTHON=$python "$root/examples/generated-clients/install.sh" .; }
 
 next_example() {
@@ -116,6 +128,10 @@ case ${1:-system} in
         start redis-8 from_conda_forge "$root/tools/testkit/src/redis-conda.txt"
         start valkey from_conda_forge "$root/tools/testkit/src/valkey-conda.txt"
         ;;
+    pythons)
+        start python-oldest other_python "$root/clients/python/tests/requirements-oldest.txt" 3.9.23
+        start python-newest other_python "$root/clients/python/tests/requirements-newest.txt" 3.15.1
+        ;;
     queues)
         start queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps
         start queues-arq from_pypi "$tests/job_queues/requirements/arq.txt" --no-deps
@@ -130,7 +146,7 @@ case ${1:-system} in
         start openapi-generator from_pypi "$tools/requirements.txt" --no-deps
         ;;
     *)
-        echo "usage: $0 [lint|system|redis|queues|generators]" >&2
+        echo "usage: $0 [lint|system|redis|pythons|queues|generators]" >&2
         exit 2
         ;;
 esac

@@ -14,7 +14,9 @@ from .servers import TOKEN, WithServer, scripted
 class Environment(WithServer):
     def setUp(self) -> None:
         super().setUp()
-        self.enterContext(patch.dict(os.environ, KVSTORE_URL=self.server.url, KVSTORE_TOKEN=TOKEN, KVSTORE_RETRIES="", KVSTORE_CA_FILE=""))
+        environment = patch.dict(os.environ, KVSTORE_URL=self.server.url, KVSTORE_TOKEN=TOKEN, KVSTORE_RETRIES="", KVSTORE_CA_FILE="")
+        environment.start()
+        self.addCleanup(environment.stop)
 
     async def test_variables_select_the_server_and_arguments_take_precedence(self) -> None:
         with KvStore.from_env() as kv, KvStore.from_env(token="wrong") as stranger:

@@ -20,7 +20,9 @@ EXAMPLES = CLIENT.parents[1] / "examples/python"
 class Examples(WithServer):
     def setUp(self) -> None:
         super().setUp()
-        self.enterContext(patch.dict(os.environ, KVSTORE_URL=self.server.url, KVSTORE_TOKEN=TOKEN, PYTHONPATH=str(CLIENT)))
+        environment = patch.dict(os.environ, KVSTORE_URL=self.server.url, KVSTORE_TOKEN=TOKEN, PYTHONPATH=str(CLIENT))
+        environment.start()
+        self.addCleanup(environment.stop)
 
     def test_the_service_has_sessions_a_limit_a_cache_and_jobs(self) -> None:
         with TestClient(runpy.run_path(str(EXAMPLES / "service.py"))["app"]) as web:

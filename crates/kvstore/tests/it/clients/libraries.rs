@@ -65,7 +65,21 @@ fn javascript_client_follows_the_change_feed_on_postgres() {
 
 #[test]
 fn python_client_test_suite_passes() {
-    let mut command = Command::new(python_environment().join("bin/python"));
+    run_python_suite(&python_environment());
+}
+
+#[test]
+fn oldest_python_test_suite_passes() {
+    run_python_suite(&installed_packages("python-oldest").expect("packages"));
+}
+
+#[test]
+fn newest_python_test_suite_passes() {
+    run_python_suite(&installed_packages("python-newest").expect("packages"));
+}
+
+fn run_python_suite(environment: &Path) {
+    let mut command = Command::new(environment.join("bin/python"));
     command.args(["-m", "unittest"]).current_dir(client_path("python"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("PYTHONDONTWRITEBYTECODE", "1");
     expect_exit(&run(command, b""), 0);
