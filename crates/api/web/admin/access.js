@@ -28,13 +28,15 @@ export function prefixesOf(right) {
 /** Whether the token has a right over some keys at least. */
 export const has = (right) => access.value?.grants.some(({ rights }) => rights.includes(right)) ?? false;
 
-/** Whether it has a right over a key, and so over all keys that begin with it. */
-export const may = (right, key) =>
-  access.value?.grants.some(({ rights, prefixes }) => rights.includes(right) && (!prefixes.length || prefixes.some((one) => key.startsWith(one)))) ?? false;
+const allows = (held, right, key) =>
+  held?.grants.some(({ rights, prefixes }) => rights.includes(right) && (!prefixes.length || prefixes.some((one) => key.startsWith(one)))) ?? false;
 
-/** Whether the token has all the rights of these grants. */
-export const includes = (grants) =>
-  grants.every(({ rights, prefixes }) => rights.every((right) => (prefixes.length ? prefixes : [""]).every((prefix) => may(right, prefix))));
+/** Whether it has a right over a key, and so over all keys that begin with it. */
+export const may = (right, key) => allows(access.value, right, key);
+
+/** Whether a token's answer to `GET /access/` has all the rights of these grants. */
+export const includes = (held, grants) =>
+  grants.every(({ rights, prefixes }) => rights.every((right) => (prefixes.length ? prefixes : [""]).every((prefix) => allows(held, right, prefix))));
 
 /** How a new key in a folder begins: with the folder, or with a writable prefix inside it. Null where none can be written there. */
 export const writableWithin = (folder) => (may("write", folder) ? folder : prefixesOf("write").find((prefix) => prefix.startsWith(folder)) ?? null);

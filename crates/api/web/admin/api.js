@@ -1,6 +1,7 @@
 // The data browser's calls of the API: one function for each. It knows no element of the page.
 
 import { elements, members } from "./json.js";
+import { rejectInvalidJson } from "./media-types.js";
 import { isShortened, withRedisName } from "./redis/long-names.js";
 import { Shared } from "./shared.js";
 
@@ -47,11 +48,12 @@ export class Unreachable extends Error {
   }
 }
 
-/** The token of this tab, or null. */
-export const currentToken = new Shared(sessionStorage.getItem(TOKEN));
-/** Asks for the token; set by the page. */
-export const login = { ask: async () => null };
+/** Asks for a token, and resolves when the tab has a valid one; set by the page. */
+export const login = { ask: async () => {} };
 let asked = null;
+
+/** Uses a token for all further calls of this tab. */
+export const keepToken = (token) => sessionStorage.setItem(TOKEN, token);
 
 /** Forgets the token, and all that was read with it. */
 export function logOut() {
@@ -79,28 +81,29 @@ async function send(path, options) {
   return answer;
 }
 
+/** Sends a request with a token, and repeats it while the token's rate limit rejects it. */
+async function sendAs(token, path, options = {}) {
+  for (;;) {
+    const answer = await send(path, { ...options, headers: { ...options.headers, ...(token && { Authorization: `Bearer ${token}` }) } });
+    if (answer.status !== 429) return answer;
+    await new Promise((over) => { setTimeout(over, 1000 * (Number(answer.headers.get("Retry-After")) || 1)); });
+  }
+}
+
+async function successful(answer) {
+  if (!answer.ok) throw new Refused(answer.status, await answer.json().catch(() => ({})));
+  return answer;
+}
+
 /** A call, with the token of this tab. Where it is wrong or missing it is asked for, once for all calls that wait. */
-async function call(path, options = {}) {
+async function call(path, options) {
   for (;;) {
     const token = sessionStorage.getItem(TOKEN);
-    const answer = await send(path, { ...options, headers: { ...options.headers, ...(token && { Authorization: `Bearer ${token}` }) } });
-    if (answer.status === 401) {
-      if (token === sessionStorage.getItem(TOKEN)) {
-        asked ??= login.ask(token !== null).finally(() => { asked = null; });
-      }
-      const typed = await asked;
-      if (typed) {
-        sessionStorage.setItem(TOKEN, typed);
-        currentToken.set(typed);
-      }
-    } else if (answer.status === 429) {
-      // The token has a rate, and nothing was done.
-      await new Promise((over) => { setTimeout(over, 1000 * (Number(answer.headers.get("Retry-After")) || 1)); });
-    } else if (answer.ok) {
-      return answer;
-    } else {
-      throw new Refused(answer.status, await answer.json().catch(() => ({})));
-    }
+    const answer = await sendAs(token, path, options);
+    if (answer.status !== 401) return successful(answer);
+
+    if (token === sessionStorage.getItem(TOKEN)) asked ??= login.ask(token !== null).finally(() => { asked = null; });
+    await asked;
   }
 }
 
@@ -221,6 +224,7 @@ export async function write(key, body, { type, ttl, revision }) {
     throw new Error("The text contains half of a Unicode surrogate pair, which can't be stored. Remove that character.");
   }
   if (/[^ -~]/u.test(type ?? "")) throw new Error("A media type can contain only ASCII characters. Use a type such as text/plain.");
+  await rejectInvalidJson(body, type);
   const headers = { "Content-Type": type || "application/octet-stream", Prefer: "return=minimal" };
   headers[revision ? "If-Match" : "If-None-Match"] = revision ? `"${revision}"` : "*";
   return writeWithRetries(`${KV}?${query({ key, raw: true, ttl })}`, { method: "PUT", headers, body });
@@ -310,6 +314,13 @@ export const health = async () => (await send(`${V1}health/`, {})).json();
 export const nodes = async () => (await (await call(`${V1}cluster/members/`)).json()).members;
 
 export const access = async () => (await call(`${V1}access/`)).json();
+
+/** Returns the rights of a token that the tab does not use yet, or null if that token is not valid. */
+export async function accessOf(token) {
+  const answer = await sendAs(token, `${V1}access/`);
+  return answer.status === 401 ? null : (await successful(answer)).json();
+}
+
 export const tokens = async () => (await (await call(`${V1}tokens/`)).json()).tokens;
 /** Makes a token; the answer alone has what its bearer sends. */
 export const createToken = async (token) =>

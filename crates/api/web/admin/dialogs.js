@@ -1,6 +1,7 @@
 // Dialogs and messages: questions are promises, so that an action reads from top to bottom.
 
-import { login, Unreachable } from "./api.js";
+import { Unreachable } from "./api.js";
+import { noteOpenedDialog } from "./gestures.js";
 import { withBytes } from "./redis/escapes.js";
 import { Shared, useShared } from "./shared.js";
 import { html, useLayoutEffect, useRef, useState } from "./preact.js";
@@ -8,25 +9,57 @@ import { html, useLayoutEffect, useRef, useState } from "./preact.js";
 const dialogs = new Shared([]);
 const message = new Shared(null);
 
-/** Shows a dialog; gives what its content hands to `close`, or null where it was left. */
+/** Shows a dialog; gives what its content hands to `close`, or null where it was left. If it `isMandatory`, the user cannot leave it. */
 export const open = (content, properties = {}) =>
   new Promise((closed) => { dialogs.set([...dialogs.value, { content, properties, closed }]); });
 
-function Modal({ dialog: { content, properties, closed } }) {
+/** Chromium returns the focus from a dialog to a text field without its caret, so the field would ignore typing. */
+function restoreCaret() {
+  const field = document.activeElement;
+  field.blur();
+  field.focus({ preventScroll: true });
+}
+
+function Modal({ dialog }) {
+  const { content, properties, closed } = dialog;
   const frame = useRef();
+  const isPending = () => dialogs.value.includes(dialog);
+  const show = () => {
+    frame.current.showModal();
+    noteOpenedDialog();
+    // Typing replaces a suggested answer.
+    frame.current.querySelector("input[autofocus]")?.select();
+    // The focus may have scrolled the question out of view.
+    frame.current.scrollTop = 0;
+  };
   const close = (value) => {
-    // This returns the focus to where the user was typing.
-    frame.current?.close();
-    dialogs.set(dialogs.value.filter((other) => other.closed !== closed));
+    if (!isPending()) return;
+    frame.current.close();
+    restoreCaret();
+    dialogs.set(dialogs.value.filter((other) => other !== dialog));
     closed(value);
   };
-  useLayoutEffect(() => frame.current.showModal(), []);
-  return html`<dialog ref=${frame} class=${properties.width} aria-labelledby="dialog-title" onClose=${() => close(null)}>
+  // The event `close` comes too late for the next keystroke, so Escape is handled at `cancel`.
+  const cancel = (event) => {
+    event.preventDefault();
+    if (!properties.isMandatory) close(null);
+  };
+  // A browser closes a dialog at the second Escape, even if the page objects.
+  const reopen = () => { if (isPending()) show(); };
+  useLayoutEffect(show, []);
+  return html`<dialog ref=${frame} class=${properties.width} aria-labelledby="dialog-title" closedby=${properties.isMandatory ? "none" : undefined}
+      onCancel=${cancel} onClose=${reopen}>
     <${content} ...${properties} close=${close} />
   </dialog>`;
 }
 
-export const Dialogs = () => useShared(dialogs).map((dialog) => html`<${Modal} key=${dialog} dialog=${dialog} />`);
+export function Dialogs() {
+  const all = useShared(dialogs);
+  // Later dialogs wait for a mandatory one, because they would cover it.
+  const mandatory = all.findIndex(({ properties }) => properties.isMandatory);
+  const shown = mandatory < 0 ? all : all.slice(0, mandatory + 1);
+  return shown.map((dialog) => html`<${Modal} key=${dialog} dialog=${dialog} />`);
+}
 
 function Question({ title, text, ok, danger, word, field, choice, close }) {
   const [typed, type] = useState(field?.value ?? "");
@@ -76,21 +109,6 @@ export const ask = (question) => open(Question, question);
 /** More keys than this are deleted only after a word was typed. */
 const WORD_FROM = 100;
 export const mayDelete = (count, question) => ask({ ok: "Delete", danger: true, word: count > WORD_FROM && "delete", ...question });
-
-function Login({ wasWrong, close }) {
-  const submit = (event) => {
-    event.preventDefault();
-    close(event.target.elements.token.value);
-  };
-  return html`<form onSubmit=${submit} id="login">
-    <h2 id="dialog-title">${wasWrong ? "The token is not valid" : "This server requires a token"}</h2>
-    <p class="quiet">Enter the server's <code>KVSTORE_TOKEN</code> or another access token. The browser keeps it until you close this tab.</p>
-    <label for="token">Token</label>
-    <input id="token" type="password" required pattern="[!-~]+" title="Letters, digits and punctuation, without spaces" autocomplete="off" autofocus />
-    <div class="actions"><button class="filled">Log in</button></div>
-  </form>`;
-}
-login.ask = (wasWrong) => open(Login, { wasWrong });
 
 let forgets;
 /** Says something for a while; errors longer. */

@@ -1,5 +1,6 @@
 // Files that are dropped onto a part of the page.
 
+import { isJsonType } from "./media-types.js";
 import { useRef, useState } from "./preact.js";
 
 const hasFiles = (event) => event.dataTransfer.types.includes("Files");
@@ -29,7 +30,7 @@ export function useDrop(take) {
 export async function typeOfFile(file, fallback) {
   const type = file.type || fallback;
   const first = String.fromCharCode(...new Uint8Array(await file.slice(0, 3).arrayBuffer()));
-  return type === "application/json" && /^(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)/u.test(first) ? "" : type;
+  return isJsonType(type) && /^(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)/u.test(first) ? "" : type;
 }
 
 /** Lets the user choose files, and gives them. */

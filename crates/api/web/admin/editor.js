@@ -2,7 +2,7 @@
 
 import { coloured, mistake } from "./json.js";
 import { maskEscapes } from "./redis/escapes.js";
-import { html, useMemo, useRef } from "./preact.js";
+import { html, useLayoutEffect, useMemo, useRef } from "./preact.js";
 
 /** Longer texts are drawn without colours. */
 const COLOURED_CHARS = 60_000;
@@ -24,9 +24,11 @@ function colours(text, isJson, wrong) {
 }
 
 /** `isJson` says that it has to be a document; where it is none, the place of the first mistake stands below until it is mended. */
-export function Editor({ id, label, value, onInput, isJson, isStrict = isJson, hasBytes, readOnly }) {
+export function Editor({ id, label, value, caret = 0, onInput, isJson, isStrict = isJson, hasBytes, readOnly }) {
   const area = useRef();
   const wrong = useMemo(() => (isStrict && value.trim() ? mistake(hasBytes ? maskEscapes(value) : value) : null), [value, isStrict, hasBytes]);
+  // After a merge in the conflict dialog, typing continues where it ended there.
+  useLayoutEffect(() => { if (document.activeElement.closest("dialog")) area.current.setSelectionRange(caret, caret); }, [value]);
   const show = () => {
     area.current.focus();
     area.current.setSelectionRange(wrong.at, wrong.at);

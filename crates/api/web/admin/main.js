@@ -3,15 +3,17 @@
 // place.js has the address, api.js the calls, access.js the rights, feed.js what changes; keys.js is the page with the list
 // (list-model.js, list.js, rows.js) and the value (value.js, editor.js). transfer/ has import and export.
 
-import { access, accessError, has, home, includes, loadAccess, writableWithin } from "./access.js";
+import { access, accessError, has, home, loadAccess, writableWithin } from "./access.js";
 import { Account } from "./account.js";
 import * as api from "./api.js";
 import { Dialogs, Messages, open, takeUndo } from "./dialogs.js";
 import { reloadAll } from "./feed.js";
+import { guardGestures } from "./gestures.js";
 import { Keys } from "./keys.js";
+import { isLoggingIn, logIn, watchToken } from "./login.js";
 import { Nodes } from "./nodes.js";
 import { Overview } from "./overview/page.js";
-import { go, link, place } from "./place.js";
+import { go, leaving, link, place } from "./place.js";
 import { escapeName } from "./redis/escapes.js";
 import { useShared } from "./shared.js";
 import { NoTokens, Tokens } from "./tokens.js";
@@ -79,7 +81,8 @@ function App() {
   const at = useShared(place);
   const health = useHealth();
   const rights = useShared(access);
-  useEffect(() => { document.title = `${escapeName(at.key ?? (at.prefix || (at.view === "overview" ? "Overview" : "Keys")))} · kvstore`; }, [at]);
+  const title = useShared(isLoggingIn) ? "Log in" : escapeName(at.key ?? (at.prefix || (at.view === "overview" ? "Overview" : "Keys")));
+  useEffect(() => { document.title = `${title} · kvstore`; }, [title]);
   const start = link({ prefix: home(), isDatabaseZero: false });
   const current = (...views) => (views.includes(at.view) ? "page" : undefined);
   return html`
@@ -111,6 +114,8 @@ function leave(event) {
   } else if (key !== null || view === "new") go({ key: null });
   else return;
   event.preventDefault();
+  // The user may still decide to continue an edit.
+  if (leaving.ask) return;
   requestAnimationFrame(() => document.querySelector('#list [aria-current] a, #list a[tabindex="0"]')?.focus());
 }
 
@@ -145,19 +150,15 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-// A token must not see what only an earlier one could read. Any other token keeps the page, so that an edit outlasts an expired token.
-let earlierGrants = [];
-access.follow(({ grants }) => {
-  if (includes(earlierGrants)) earlierGrants = grants;
-  else api.startOver();
-});
 // A token for one folder opens that folder.
 access.follow(() => {
   const { prefix, view: shown, key } = place.value;
-  if (includes(earlierGrants) && !prefix && home() && ["keys", "new"].includes(shown)) go({ prefix: home(), view: shown, key }, { replace: true });
+  if (!prefix && home() && ["keys", "new"].includes(shown)) go({ prefix: home(), view: shown, key }, { replace: true });
 });
-api.currentToken.follow(loadAccess);
+api.login.ask = logIn;
 api.reachable.follow((isBack) => { if (isBack && !access.value) loadAccess(); });
 loadAccess();
+watchToken();
+guardGestures();
 
 render(html`<${App} />`, document.getElementById("app"));

@@ -7,6 +7,12 @@ import { html, useEffect, useRef } from "./preact.js";
 export function Menu({ id, label, items }) {
   const menu = useRef();
   const close = () => { menu.current.open = false; };
+  const choose = (action) => {
+    // A dialog can return the focus only to something that is still visible.
+    menu.current.querySelector("summary").focus();
+    close();
+    action();
+  };
   const shown = items.filter(Boolean);
   useEffect(() => {
     const outside = (event) => { if (!menu.current.contains(event.target)) close(); };
@@ -26,6 +32,6 @@ export function Menu({ id, label, items }) {
   return html`<details class="menu" id=${id} ref=${menu} hidden=${!shown.length} onKeyDown=${keys}>
     <summary class="icon" aria-label=${label} title=${label}><${Icon} name="more" /></summary>
     <div>${shown.map(({ name, action, danger, id: item, beginsGroup }) => html`
-      ${beginsGroup && html`<hr />`}<button type="button" id=${item} class=${danger && "danger"} onClick=${() => { close(); action(); }}>${name}</button>`)}</div>
+      ${beginsGroup && html`<hr />`}<button type="button" id=${item} class=${danger && "danger"} onClick=${() => choose(action)}>${name}</button>`)}</div>
   </details>`;
 }

@@ -6,6 +6,7 @@ import { parseTtl } from "./editing/durations.js";
 import { Editor } from "./editor.js";
 import { Icon } from "./icons.js";
 import { isJson } from "./json.js";
+import { isJsonType } from "./media-types.js";
 import { go, link } from "./place.js";
 import { ESCAPED_NAME_CHARS_MAX, escapeName, unescapeName } from "./redis/escapes.js";
 import { useShared } from "./shared.js";
@@ -51,7 +52,8 @@ export function NewKey({ prefix }) {
       <input id="key" class="code" ref=${name} required maxlength=${ESCAPED_NAME_CHARS_MAX} value=${key} onInput=${field(0)}
         readOnly=${isSent} spellcheck=${false} autocomplete="off" />
       <label for="text">Value</label>
-      <${Editor} id="text" value=${text} onInput=${(typed, caret) => draft.edit(typed, caret)} isJson=${/^\s*[{[]/u.test(text)} isStrict=${type.includes("json")} />
+      <${Editor} id="text" value=${text} caret=${draft.caret} onInput=${(typed, caret) => draft.edit(typed, caret)}
+        isJson=${/^\s*[{[]/u.test(text)} isStrict=${isJsonType(type.trim())} />
       <div class="columns">
         <div>
           <label for="type">Type</label>

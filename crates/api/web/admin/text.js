@@ -1,6 +1,7 @@
 // How a stored text is shown in the editor, and what is stored of it again: what was not changed there stays as it was, byte for byte.
 
 import { isJson, laidOut, onOneLine } from "./json.js";
+import { isJsonType } from "./media-types.js";
 import { escapeJson, unescapeJson } from "./redis/escapes.js";
 
 /**
@@ -15,17 +16,17 @@ export function editable(text, type) {
 }
 
 function plainForm(text, type) {
-  const isDocument = type?.includes("json") ?? false;
+  const isDocument = isJsonType(type);
   if ((isDocument || /^\s*[{[]/u.test(text)) && !text.includes("\n") && isJson(text)) {
     const shown = laidOut(text);
     // A document that a program stored on one line stays on one line.
     const stored = (edited) => (isJson(edited) ? onOneLine(edited, text) : edited);
-    if (isDocument || stored(shown) === text) return { shown, document: true, isStrict: isDocument, stored };
+    if (isDocument || stored(shown) === text) return { shown, document: true, stored };
   }
   // A text area has one kind of line break: where a text has two, saving would change it.
   const isWindows = text.includes("\r\n");
   const stored = (edited) => (isWindows ? edited.replaceAll("\n", "\r\n") : edited);
   const shown = isWindows ? text.replaceAll("\r\n", "\n") : text;
   if (shown.includes("\r") || stored(shown) !== text) return null;
-  return { shown, document: isDocument, isStrict: isDocument, stored };
+  return { shown, document: isDocument, stored };
 }

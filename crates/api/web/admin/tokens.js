@@ -71,11 +71,12 @@ function Form({ close, reload }) {
   </form>`;
 }
 
+/** The focus is not on Done, so that a stray keystroke cannot dismiss the token. */
 const Made = ({ made: { name, token }, close }) => html`<form method="dialog" onSubmit=${() => close(null)}>
   <h2 id="dialog-title">${name}</h2>
   <p>Copy this token now. It cannot be shown again, because the server stores only its hash.</p>
-  <div class="to-run"><code id="made-token" tabindex="0">${token}</code><button type="button" onClick=${() => copy(token, "Token")}>Copy</button></div>
-  <div class="actions"><button class="filled" autofocus>Done</button></div>
+  <div class="to-run"><code id="made-token" tabindex="0" autofocus>${token}</code><button type="button" onClick=${() => copy(token, "Token")}>Copy</button></div>
+  <div class="actions"><button class="filled">Done</button></div>
 </form>`;
 
 const Token = ({ token, revoke }) => html`<tr>

@@ -9,6 +9,7 @@ import { handedOver } from "./editing/draft.js";
 import { Editor } from "./editor.js";
 import { useEntry } from "./entry.js";
 import { Icon } from "./icons.js";
+import { isJsonType } from "./media-types.js";
 import { go, link } from "./place.js";
 import { Tree } from "./tree.js";
 import { DRAFT_STATES, onSaveKeys, useUnsaved } from "./unsaved.js";
@@ -106,8 +107,8 @@ export function Value({ name, isInFeed }) {
       ${form === "Hex" && html`<pre class="hex" tabindex="0">${bytes.hex(entry.bytes)}</pre>`}
     `}
     ${hasEditor && html`<form key="editor" onSubmit=${submit}>
-      <${Editor} id="text" label="Value" value=${draft?.text ?? entry.text} isJson=${edited?.document} isStrict=${edited?.isStrict} hasBytes=${edited?.hasBytes}
-        readOnly=${!draft || !canWrite || isLocked} onInput=${type} />
+      <${Editor} id="text" label="Value" value=${draft?.text ?? entry.text} caret=${draft?.caret} isJson=${edited?.document} isStrict=${isJsonType(draft?.base.type)}
+        hasBytes=${edited?.hasBytes} readOnly=${!draft || !canWrite || isLocked} onInput=${type} />
       ${edited?.hasBytes && html`<p class="quiet">Escapes such as <code>\\xff</code> stand for binary bytes. Saving keeps them.</p>`}
       ${isLocked && html`<p class="quiet" id="locked">You can edit the value again when this action has ended.</p>`}
       ${!draft && html`<p class="quiet">This text can't be edited here because it has mixed line endings.</p>`}

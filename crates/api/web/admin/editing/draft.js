@@ -6,9 +6,10 @@ import * as api from "../api.js";
 import { askAboutConflict } from "../conflict.js";
 import { tell } from "../dialogs.js";
 import { announce } from "../feed.js";
+import { isJsonType } from "../media-types.js";
 import { Shared } from "../shared.js";
 
-/** @typedef {{document: boolean, isStrict: boolean, hasBytes?: boolean, stored: (text: string) => string}} Form See `editable` in text.js. */
+/** @typedef {{document: boolean, hasBytes?: boolean, stored: (text: string) => string}} Form See `editable` in text.js. */
 /** @typedef {{text: string, revision: number, type?: string, form: Form, isReplaced?: boolean}} Base */
 /** @typedef {{key: string, ttl: number | "keep" | null, typeOf: (text: string) => string | undefined}} Target */
 /** @typedef {{text: string, send: () => Promise<{revision: number, content_type?: string}>}} Write */
@@ -112,7 +113,7 @@ export class Draft {
         continue;
       }
 
-      const { keep, revision, retyped } = await askAboutConflict(target.key, this);
+      const { keep, revision, typeOf } = await askAboutConflict(target, this);
       this.#queued = null;
       // The base stays as it is, because the user may not have merged the other client's change.
       if (!keep) return "canceled";
@@ -120,7 +121,6 @@ export class Draft {
         this.discard();
         return "discarded";
       }
-      const typeOf = retyped ? () => retyped.type : target.typeOf;
       write = this.#writeOf({ ...target, typeOf }, this.#text, revision);
     }
 
@@ -195,6 +195,5 @@ export const handedOver = new Map();
  * @returns {Form}
  */
 function formOfNewKey(type) {
-  const isJson = type?.includes("json") ?? false;
-  return { document: isJson, isStrict: isJson, stored: (text) => text };
+  return { document: isJsonType(type), stored: (text) => text };
 }

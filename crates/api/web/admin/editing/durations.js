@@ -29,11 +29,16 @@ export function parseTtl(typed) {
   if (!text || parts.map(([part]) => part).join("") !== text) throw invalid;
 
   let seconds = 0;
+  let previousUnit = Infinity;
   const words = [];
   for (const [, whole, fraction = "", name] of parts) {
     const unit = TYPED_UNITS.find(({ pattern }) => pattern.test(name));
     // Many programs read a capital M as months.
     if (!unit || name === "M") throw invalid;
+
+    // Such a text is usually a new TTL that was typed next to the old one.
+    if (unit.seconds >= previousUnit) throw new Error(`"${typed}" is not one duration. Use each unit once and the largest first, such as 1 day 12 h.`);
+    previousUnit = unit.seconds;
 
     // Floating-point arithmetic would turn 1.1 hours into 3960.0000000000005 seconds.
     const scaled = BigInt(whole + fraction) * BigInt(unit.seconds);

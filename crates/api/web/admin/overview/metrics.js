@@ -13,7 +13,7 @@ const HIT_RATE_SECONDS = 60;
 /** After a longer pause, as in a hidden tab, the charts show a gap instead of an average. */
 const GAP_SECONDS = (10 * POLL_MS) / 1000;
 /** Probes and the monitoring requests of this page are not application traffic. The calls in a list are counted separately. */
-const MONITORING = /operation="(?:head_)?(?:metrics|health|livez|readyz|leads|asset|read_usage|read_slow_log|calls)"/u;
+const MONITORING = /operation="(?:head_)?(?:metrics|health|livez|readyz|leads|asset|read_access|read_usage|read_slow_log|calls)"/u;
 /** A watcher waits on purpose, so its requests would hide the latency of all others. */
 const WAITING = /operation="(?:head_)?changes"/u;
 

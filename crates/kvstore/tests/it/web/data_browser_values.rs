@@ -95,7 +95,7 @@ fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
          document.getElementById('mine').value === '[1]'",
     );
     browser.screenshot("data-conflict");
-    browser.click("#conflict button[value=mine]");
+    browser.click("#conflict button[value=mine]:enabled");
     wait_for(&browser, "version 4");
     assert_eq!(get("docs/ada"), "[1]");
 

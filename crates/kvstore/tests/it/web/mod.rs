@@ -5,4 +5,5 @@ pub(crate) mod data_browser;
 mod data_browser_values;
 mod live_list;
 mod nodes_page;
+mod real_input;
 mod tokens_page;

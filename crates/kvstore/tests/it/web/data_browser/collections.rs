@@ -124,7 +124,7 @@ fn actions_keep_all_elements_of_a_paged_collection_or_say_that_they_cannot() {
     browser.click("#delete-range");
     browser.click("#ask-ok");
     wait_for(&browser, "Delete 1 collection without undo?");
-    browser.click("#ask-ok");
+    super::confirm_again(&browser);
     wait_for(&browser, "2 keys deleted. Undo restores only 1 of them.");
     browser.click(".undo button");
     browser.wait("the undo", &format!("{} && !{}", row_link("short"), row_link("long")));

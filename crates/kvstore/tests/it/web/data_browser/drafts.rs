@@ -149,7 +149,7 @@ fn overwriting_keeps_the_media_type_that_another_client_has_set() {
 
     browser.press(SAVE);
     wait_for(&browser, "text/x-new, which overwriting keeps");
-    browser.click("#conflict [value=mine]");
+    browser.click("#conflict [value=mine]:enabled");
     wait_until_saved(&browser);
     let entry = server.http_get("/kv-store/v1/kv/note/");
     assert!(entry.contains("start. mine") && entry.contains("text/x-new"), "{entry}");

@@ -155,7 +155,7 @@ fn export_and_import_keep_ttls_and_deletion_warns_that_undo_cannot() {
     browser.click("#delete-selected");
     browser.click("#ask-ok");
     wait_for(&browser, "or have field TTLs: large, small.");
-    browser.click("#ask-ok");
+    super::confirm_again(&browser);
     wait_for(&browser, "3 keys deleted. Undo restores only 1 of them.");
     browser.click(".undo button");
     wait_for(&browser, "1 key restored.");

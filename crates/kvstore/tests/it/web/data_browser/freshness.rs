@@ -40,7 +40,7 @@ fn deletion_asks_again_if_keys_arrive_while_its_dialog_is_open() {
 
     wait_for(&browser, "Delete 3 keys?");
     put(&server, "d", "latest");
-    browser.click("#ask-ok");
+    super::confirm_again(&browser);
     wait_for(&browser, "3 keys deleted.");
     assert_eq!(keys(&server), "d\n");
 }

@@ -57,6 +57,14 @@ pub(crate) fn wait_for(browser: &Browser, text: &str) {
     browser.wait(text, &format!("document.body.innerText.includes({text:?})"));
 }
 
+/// Confirms a question whose button is where the previous click was. The click on the title keeps
+/// the page from taking the two for a double click.
+#[track_caller]
+fn confirm_again(browser: &Browser) {
+    browser.click("#dialog-title");
+    browser.click("#ask-ok");
+}
+
 /// Waits until the open key shows what is left of a TTL of two hours.
 #[track_caller]
 pub(crate) fn wait_for_two_hours(browser: &Browser) {

@@ -1,0 +1,29 @@
+//! Runs the tests of the data browser that need taps, held keys, or exact times between clicks.
+//! WebDriver's element commands have none of these, so the scripts use the DevTools protocol.
+
+use crate::support::running::{ServerProcess, expect_exit, run};
+
+const TOKEN: &str = "s3cret";
+
+fn run_script(name: &str) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = ["--cache-prefix", "cache:", "--cache-max-mb", "1"];
+    let server = ServerProcess::start_with(dir.path(), &flags, &[("KVSTORE_TOKEN", TOKEN)]);
+
+    let script = format!("{}/tests/it/web/real_input/{name}", env!("CARGO_MANIFEST_DIR"));
+    let mut command = kvstore_testkit::program("node");
+    command.args(["--test", "--test-reporter=tap"]).arg(script);
+    command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", TOKEN);
+    expect_exit(&run(command, b""), 0);
+    server.stop();
+}
+
+#[test]
+fn repeated_click_tap_or_key_decides_nothing() {
+    run_script("gestures.test.mjs");
+}
+
+#[test]
+fn dialogs_keep_the_edit_and_hide_the_data_of_a_revoked_token() {
+    run_script("dialogs.test.mjs");
+}
