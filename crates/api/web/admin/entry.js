@@ -4,6 +4,7 @@ import * as api from "./api.js";
 import { pictureType, text } from "./bytes.js";
 import { readListed, readValueOrHead } from "./collections/field-ttls.js";
 import { kindOf, parseHead } from "./collections/heads.js";
+import { countPagedFields } from "./collections/paged-hashes.js";
 import { Draft, handedOver } from "./editing/draft.js";
 import { news } from "./feed.js";
 import { binaryFormat } from "./redis/value-types.js";
@@ -13,8 +14,6 @@ import { useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 
 /** Larger values are shown only when that is asked for. */
 const SHOWN_BYTES = 1 << 20;
-/** A larger JSON object is shown as a table if the server stores it as a paged hash. */
-const TABLE_BYTES = 32 << 10;
 /** How often a key is checked if the change feed does not cover it. */
 const POLL_MS = 2000;
 const NO_CHANGES = new Shared(null);
@@ -52,12 +51,8 @@ function withForms(entry) {
 
 /** Adds the form "Table" and the number of `fields` to a paged hash that a read returns as a JSON object. */
 async function withTable(entry, signal) {
-  if (entry.type !== "application/json" || entry.length <= TABLE_BYTES || entry.text?.startsWith("{") === false) return entry;
-  const page = await api.elementsPage(entry.about.key, { limit: 1 }, signal).catch((error) => {
-    if (error.status === 409) return null;
-    throw error;
-  });
-  return page?.type === "hash" ? { ...entry, fields: page.length, forms: ["Table", ...entry.forms] } : entry;
+  const fields = await countPagedFields(entry.about.key, entry, signal);
+  return fields ? { ...entry, fields, forms: ["Table", ...entry.forms] } : entry;
 }
 
 const draftOf = ({ about, form }) => (form ? new Draft({ text: form.shown, revision: about.revision, type: about.content_type, form }) : null);

@@ -79,8 +79,9 @@ function useSelection(model) {
 
 /** Until all keys of the folder are read, the first line may not be the newest. */
 function SortProgress({ model }) {
-  if (model.order !== "newest" || model.search || !model.next) return null;
-  return html`<p class="notice" id="sorting" role="status">The newest of ${counted(model.examined, "key")} read so far.${" "}
+  if (model.order !== "newest" || !model.next) return null;
+  const read = model.search ? `${counted(model.examined, "match", "matches")} found` : `${counted(model.examined, "key")} read`;
+  return html`<p class="notice" id="sorting" role="status">The newest of ${read} so far.${" "}
     ${model.isLoading ? "Scanning…" : html`<button type="button" class="plain" onClick=${() => model.more()}>Scan more</button>`}</p>`;
 }
 
@@ -91,7 +92,8 @@ function Total({ place, model, count }) {
       ${count?.state === "stopped" && html` <button type="button" class="plain" onClick=${() => countAll(place.prefix, place.isDatabaseZero)}>Count all</button>`}</span>`;
   }
   const { entries, folders, next, isLoading } = model;
-  const found = `${(entries.length + folders.length).toLocaleString("en")} found`;
+  const matches = model.isTrimmed ? model.examined : entries.length;
+  const found = `${(matches + folders.length).toLocaleString("en")} found`;
   const reached = next && html` up to <code>${withBytes(Array.from(next.slice(place.prefix.length)).slice(0, 24).join(""))}</code>`;
   return html`<span class="quiet" id="total" role="status">${found}${next === null ? ", all keys searched" : reached}${isLoading && "…"}</span>`;
 }

@@ -54,7 +54,7 @@ export class ListModel {
   isLoading = true;
   /** What went wrong; `more` tries again. */
   error = null;
-  /** In the order "newest": the keys that were read, and whether older ones were dropped. */
+  /** In the order "newest": the number of keys or matches that were read, and whether older ones were dropped. */
   examined = 0;
   isTrimmed = false;
   /** In that order, the keys that changed while pages were read: what a page says of them may be older. */
@@ -98,6 +98,12 @@ export class ListModel {
     return { prefix: this.prefix, delimiter: this.delimiter, reverse: this.order === "reverse" || null };
   }
 
+  /** The keys that a search examines, which include those inside folders. */
+  get #searchedRange() {
+    const { isPattern, contains } = this.query;
+    return { ...this.#range, prefix: isPattern ? this.start : this.prefix, delimiter: null, contains };
+  }
+
   /** Compares names in the order in which pages bring them. */
   #byName = (one, other) => (this.order === "reverse" ? compare(other, one) : compare(one, other));
 
@@ -108,7 +114,7 @@ export class ListModel {
     this.error = null;
     this.#draw();
     try {
-      const keys = this.search ? this.#search() : this.order === "newest" ? this.#sort() : this.#moreKeys();
+      const keys = this.order === "newest" ? this.#sort() : this.search ? this.#search() : this.#moreKeys();
       await Promise.all([this.nextFolder === "" && this.moreFolders(), keys]);
     } catch (error) {
       if (error.name !== "AbortError") this.error = error;
@@ -153,14 +159,15 @@ export class ListModel {
     else this.#add(await this.#read(api.previews, { ...this.#range, [this.order === "reverse" ? "end" : "start"]: first.key }));
   }
 
-  /** Reads the keys of the folder from the last one down, since keys with a time in them have the newest there. */
+  /** Reads all keys of the folder or the search from the last one down, since keys with a time in them have the newest there. */
   async #sort() {
     const began = performance.now();
     while (this.next !== null && performance.now() - began < SORT_MS) {
-      const range = { ...this.#range, reverse: true, cursor: this.next };
+      const range = { ...(this.search ? this.#searchedRange : this.#range), reverse: true, cursor: this.next };
       const page = await (this.next === "" ? this.#read(api.previews, range) : this.#read(api.keys, { ...range, limit: PAGE_KEYS_MAX }));
-      this.examined += page.results.length;
-      this.#add({ ...page, results: page.results.filter(({ key }) => !this.#changed.has(key)) });
+      const found = this.search ? page.results.filter(({ key }) => this.#isFound(key)) : page.results;
+      this.examined += found.length;
+      this.#add({ ...page, results: found.filter(({ key }) => !this.#changed.has(key)) });
       this.#draw();
     }
   }
@@ -174,14 +181,14 @@ export class ListModel {
   #reorder() {
     if (this.order !== "newest") return;
     this.entries.sort(newestFirst);
-    if (this.search || this.entries.length <= SORTED_KEYS) return;
+    if (this.entries.length <= SORTED_KEYS) return;
     this.entries.length = SORTED_KEYS;
     this.isTrimmed = true;
   }
 
   /** At first the keys that begin with the text, then all that contain it. A pattern needs only the second step. */
   async #search() {
-    const { isPattern, contains, matches } = this.query;
+    const { isPattern, matches } = this.query;
     if (this.next === "" && !isPattern) {
       const page = await this.#read(api.previews, { ...this.#range, prefix: this.start, limit: SEARCH_KEYS });
       this.entries = [...this.#unlisted(page.results), ...this.entries];
@@ -189,7 +196,7 @@ export class ListModel {
     }
     const [began, wanted] = [performance.now(), this.entries.length + SEARCH_KEYS];
     do {
-      const page = await this.#read(api.previews, { ...this.#range, prefix: isPattern ? this.start : this.prefix, delimiter: null, contains, cursor: this.next });
+      const page = await this.#read(api.previews, { ...this.#searchedRange, cursor: this.next });
       this.#add({ ...page, results: this.#unlisted(page.results).filter(({ key }) => matches(key.slice(this.prefix.length))) });
       this.#draw();
     } while (this.next !== null && this.entries.length < wanted && performance.now() - began < SEARCH_MS);
@@ -233,15 +240,15 @@ export class ListModel {
     // A put that a page has shown already would take its preview away.
     const shown = known ? this.entries[place.at].revision : 0;
     if (change.type === "put" ? shown >= change.revision : shown > change.revision) return;
-    const isSorted = !this.search && this.order === "newest";
+    const isSorted = this.order === "newest";
     if (isSorted && this.next !== null) this.#changed.add(change.key);
     if (change.type !== "put") {
       if (known) this.entries.splice(place.at, 1);
     } else if (known) this.entries[place.at] = change;
-    else if (!change.key.startsWith(this.prefix)) return;
+    else if (!change.key.startsWith(this.prefix) || (this.search && !this.#isFound(change.key))) return;
     else if (isSorted) this.entries.unshift(change);
     else if (isByName) this.#insert(this.entries, change.key, nameOfEntry, this.next, change);
-    else if (this.#isFound(change.key)) this.entries.push(change);
+    else this.entries.push(change);
   }
 
   #isFound(key) {

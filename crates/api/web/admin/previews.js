@@ -6,7 +6,9 @@
 import * as api from "./api.js";
 import { fromBase64, pictureType } from "./bytes.js";
 import { readListed } from "./collections/field-ttls.js";
-import { kindOf, previewOfHead } from "./collections/heads.js";
+import { kindOf, lengthInWords, previewOfHead } from "./collections/heads.js";
+import { countPagedFields, mayBePagedHash } from "./collections/paged-hashes.js";
+import { isJsonType } from "./media-types.js";
 import { binaryFormat } from "./redis/value-types.js";
 import { useEffect, useMemo, useState } from "./preact.js";
 
@@ -69,10 +71,10 @@ export function described(length, bytes, type) {
   // The last character may be cut.
   const text = new TextDecoder().decode(bytes, { stream: true }).replaceAll(/\s+/gu, " ");
   const isUnread = length > 0 && !bytes.length;
-  const isBinary = isUnread ? !/^text\/|json|xml/u.test(type) : /[\u0000-\u0008\u000e-\u001f\ufffd]/u.test(text);
+  const isBinary = isUnread ? !/^text\/|json|xml/iu.test(type) : /[\u0000-\u0008\u000e-\u001f\ufffd]/u.test(text);
   const format = binaryFormat(type, bytes);
   if (isBinary || format) return { length, kind: "bytes", label: format ?? (type !== "application/octet-stream" && type), isHash: false };
-  const kind = /^-?\d+(?:\.\d+)?$/u.test(text) ? "number" : type?.includes("json") ? "json" : "text";
+  const kind = /^-?\d+(?:\.\d+)?$/u.test(text) ? "number" : isJsonType(type) ? "json" : "text";
   return isUnread ? { length, kind, label: type } : { length, kind, text, isHash: type === "application/json" && /^ ?\{/u.test(text) };
 }
 
@@ -82,14 +84,22 @@ function fromPage({ size, preview, encoding, content_type: type }) {
   return described(size, encoding ? fromBase64(preview) : new TextEncoder().encode(preview), type);
 }
 
+async function readPreview({ key, content_type: type }) {
+  const { length, bytes } = await (kindOf(type) ? readListed(key) : api.beginning(key));
+  return described(length, bytes, type);
+}
+
 /** `{length, kind, text, label, picture}` of an entry's value; empty until it is known. */
 export function usePreview(entry) {
+  const { key, revision, content_type: type } = entry;
   const known = useMemo(() => fromPage(entry), [entry]);
-  const loaded = useLoaded(!known && `${entry.revision} ${entry.key}`, async () => {
-    const { length, bytes } = await (kindOf(entry.content_type) ? readListed(entry.key) : api.beginning(entry.key));
-    return described(length, bytes, entry.content_type);
+  const isFinal = known && !mayBePagedHash({ ...known, type });
+  const loaded = useLoaded(!isFinal && `${revision} ${key}`, async () => {
+    const preview = known ?? await readPreview(entry);
+    const fields = await countPagedFields(key, { ...preview, type });
+    return fields ? { kind: "hash", length: preview.length, summary: lengthInWords({ kind: "hash", length: fields }) } : preview;
   });
-  return known ?? loaded ?? {};
+  return isFinal ? known : loaded ?? known ?? {};
 }
 
 /** The URL of a small picture, once it is read. */

@@ -37,13 +37,14 @@ const FACTS = {
     if (!resident) return { value: "–", detail: has("metrics") ? "" : "Needs the metrics permission" };
     return { value: size(resident), detail: counted(samples?.get("kvstore_connections") ?? 0, "open connection") };
   },
-  "Cache hit rate"({ storage, cache }, samples, points = []) {
+  // The title avoids the word "cache", which users take for their keys under `--cache-prefix`.
+  "Reads from RAM"({ storage, cache }, samples, points = []) {
     if (!has("metrics")) return { value: "–", detail: "Needs the metrics permission" };
     const isPostgres = storage.backend === "postgres";
     if (isPostgres && !cache) return { value: "Off", detail: "No Redis cache" };
 
     const rate = cacheHitRate(points);
-    const detail = isPostgres ? "Redis cache" : `${size(samples?.get("kvstore_entry_cache_bytes") ?? 0)} cached`;
+    const detail = isPostgres ? "From Redis instead of PostgreSQL" : `${size(samples?.get("kvstore_entry_cache_bytes") ?? 0)} of recent entries`;
     return { value: rate === null ? "–" : percent(rate), detail };
   },
   Nodes({ storage, cluster: { replication_enabled: isCluster, healthy_nodes: healthy, total_nodes: total, has_quorum: hasQuorum, role } }) {

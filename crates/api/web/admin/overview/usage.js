@@ -3,6 +3,7 @@
 
 import * as api from "../api.js";
 import { useEffect, useState } from "../preact.js";
+import { GrowthSearch } from "./growth.js";
 
 /** @import { Kind } from "../collections/heads.js" */
 /** @typedef {{keys: number, bytes: number, keys_without_ttl: number}} Totals */
@@ -63,7 +64,7 @@ function addPage(usage, page) {
 }
 
 /**
- * Repeats a scan in the background, and returns the collections that the latest one found.
+ * Repeats a scan in the background, and returns the collections that the latest one found, including those that grow.
  * @param {string} prefix
  * @param {boolean} isEnabled
  * @returns {RankedKey[]}
@@ -73,10 +74,18 @@ export function useLatestCollections(prefix, isEnabled) {
   useEffect(() => {
     if (!isEnabled) return undefined;
     const stop = new AbortController();
+    const growth = new GrowthSearch();
     const scan = async () => {
       let usage = EMPTY;
-      while (usage.has_more && usage.keys < KEYS_UNASKED) usage = addPage(usage, await api.usagePage({ prefix, cursor: usage.next_cursor }, stop.signal));
-      if (!stop.signal.aborted) show([...usage.longest, ...usage.active ?? []]);
+      while (usage.has_more && usage.keys < KEYS_UNASKED) {
+        const range = { prefix, cursor: usage.next_cursor };
+        const page = await api.usagePage(range, stop.signal);
+        await growth.addPage(range, page, stop.signal);
+        usage = addPage(usage, page);
+      }
+
+      const growing = firstOfEachType(await growth.finishScan());
+      if (!stop.signal.aborted) show([...usage.longest, ...usage.active ?? [], ...growing]);
     };
     const repeat = async () => {
       const began = performance.now();

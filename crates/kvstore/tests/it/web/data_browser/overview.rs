@@ -114,7 +114,7 @@ fn page_shows_the_cache_hit_rate_of_the_last_minute() {
         wire.query(&format!("MGET{}", keys.collect::<String>()));
         browser.run(
             "const titles = [...document.querySelectorAll('.summary dt')];
-             const title = titles.find((title) => title.innerText === 'Cache hit rate');
+             const title = titles.find((title) => title.innerText === 'Reads from RAM');
              return parseFloat(title?.nextElementSibling.innerText) < 10",
         ) == true
     });

@@ -27,3 +27,8 @@ fn repeated_click_tap_or_key_decides_nothing() {
 fn dialogs_keep_the_edit_and_hide_the_data_of_a_revoked_token() {
     run_script("dialogs.test.mjs");
 }
+
+#[test]
+fn list_and_overview_describe_the_data_correctly() {
+    run_script("displays.test.mjs");
+}
