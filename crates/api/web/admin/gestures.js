@@ -31,6 +31,8 @@ export function guardGestures() {
   addEventListener("mousedown", checkPress, { capture: true });
   addEventListener("click", checkPress, { capture: true });
   addEventListener("keydown", checkKeystroke, { capture: true });
+  // A dropped file is a new gesture, although it begins outside the page.
+  addEventListener("drop", () => { press = null; }, { capture: true });
 }
 
 /** @type {(event: Event) => Element | null} */
