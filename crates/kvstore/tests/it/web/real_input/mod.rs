@@ -24,8 +24,18 @@ fn repeated_click_tap_or_key_decides_nothing() {
 }
 
 #[test]
-fn dialogs_keep_the_edit_and_hide_the_data_of_a_revoked_token() {
+fn dialogs_open_at_their_top_and_return_the_caret() {
     run_script("dialogs.test.mjs");
+}
+
+#[test]
+fn json_media_types_get_only_valid_json() {
+    run_script("json.test.mjs");
+}
+
+#[test]
+fn data_of_a_revoked_token_is_hidden() {
+    run_script("login.test.mjs");
 }
 
 #[test]
