@@ -135,11 +135,13 @@ pub(crate) fn http(server: &ServerProcess, method: &str, path: &str, body: &str)
     assert!(response.starts_with("HTTP/1.1 20"), "{response}");
 }
 
-/// Returns the name and revision of every stored part, one per line.
+/// Returns the name and revision of every stored part, one per line. The markers of database 0 belong
+/// to no key and are never removed, so they are left out.
 pub(crate) fn stored_parts(database: &TestDatabase) -> String {
     database.sql(&format!(
         "SELECT substr(key, 11), revision FROM kv \
-         WHERE value IS NOT NULL AND starts_with(key, '{PART_PREFIX}') ORDER BY key"
+         WHERE value IS NOT NULL AND starts_with(key, '{PART_PREFIX}') \
+         AND NOT starts_with(key, '{PART_PREFIX}m') ORDER BY key"
     ))
 }
 

@@ -58,26 +58,34 @@ impl Service {
         // make an owner record visible before its head, so a live tree looks dead. Only a write
         // waits for such a commit to finish, so check the head again in a write transaction. The
         // next round then deletes the tree.
-        self.mark_if_dead(owner.tree, key.clone()).await?;
+        let is_marked = self.mark_if_dead(owner.tree, key.clone()).await?;
+        if is_marked
+            && let Some(cache) = self.scheduler.state.cache()
+            && cache.settings.covers(key.as_str())
+        {
+            // The tree takes up the cache's space, so the next round must not wait for its interval.
+            cache.wake_collectors.send_replace(());
+        }
         Ok(false)
     }
 
     /// Marks a tree as dead by storing an empty owner record, if `key` does not name the tree and
-    /// the record still contains `key`.
-    async fn mark_if_dead(&self, tree: TreeId, key: Key) -> Result<(), ServiceError> {
+    /// the record still contains `key`. Returns whether it has done so.
+    async fn mark_if_dead(&self, tree: TreeId, key: Key) -> Result<bool, ServiceError> {
         let caller = Arc::new(Caller::root().with_staging());
 
         self.transact_on_key(caller, key.clone(), SMALL_TRANSACTION_STEPS, move |view| {
             let head = view.get(&key, Projection::Full)?;
             if head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes)) {
-                return Ok(());
+                return Ok(false);
             }
 
             let owner_record = view.read_validated_part(&tree.owner_key())?;
-            if owner_record.as_deref() == Some(key.as_bytes()) {
+            let is_unmarked = owner_record.as_deref() == Some(key.as_bytes());
+            if is_unmarked {
                 view.put_part(&tree.owner_key(), Bytes::new())?;
             }
-            Ok(())
+            Ok(is_unmarked)
         })
         .await
     }
