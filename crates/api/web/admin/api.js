@@ -238,7 +238,7 @@ export const expire = (key, ttl) => writeWithRetries(`${KV}?${query({ key })}`, 
 export const remove = (key, revision) => writeWithRetries(`${KV}?${query({ key })}`, { method: "DELETE", headers: { "If-Match": `"${revision}"` } });
 
 /** Stores and deletes, all or nothing; each item is a JSON text. */
-export const batch = (items) => writeWithRetries(`${KV}batch/`, { method: "POST", headers: JSON_TYPE, body: `{"items":[${items.join()}]}` });
+export const batch = (items) => writeWithRetries(`${KV}batch/`, { method: "POST", headers: { ...JSON_TYPE, "KV-Import": "file" }, body: `{"items":[${items.join()}]}` });
 
 /** Adds elements to a collection. `body` is a JSON text. */
 export const appendElements = (key, body) => writeWithRetries(`${V1}elements/?${query({ key })}`, { method: "POST", headers: JSON_TYPE, body });
