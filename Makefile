@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-image test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 deps-pythons build tools shipped package release soak run test test-slow test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-image test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 # A line that starts with "##" begins a section of the help, and "##" after a target describes it.
 FORMAT_HELP := sed -nE 's/^\#\# (.*)/\n\1:/p; s/^([a-z-]+):.*\#\# /  \1\t/p' | expand -t 20
@@ -63,6 +63,9 @@ deps-system: ## Install the dependencies of the other tests and the benchmarks
 deps-redis-8: deps-test ## Install Redis 8 and Valkey with micromamba, for the tests of field TTLs and imports
 	@scripts/install-packages.sh redis
 
+deps-pythons: ## Install the oldest and the newest Python with micromamba, for the tests of the Python client
+	@scripts/install-packages.sh pythons
+
 root-access:
 	@[ $$(id -u) = 0 ] || { echo "These tests mount disks and boot systemd, so run them as root." >&2; exit 1; }
 
@@ -91,13 +94,13 @@ fixtures: deps-test ## Generate the missing compatibility fixtures for the curre
 test-slow: deps-test ## Run the slow Rust tests that need neither root access nor more packages than make test
 	@$(RUN_TESTS)
 
-test-system: root-access deps-system deps-redis-8 ## Run the slow tests, browser tests, client libraries and short tortures
+test-system: root-access deps-system deps-redis-8 deps-pythons ## Run the slow tests, browser tests, client libraries and short tortures
 	@$(RUN_TESTS)
 
 test-release: root-access micromamba deps-system ## Run the long and random tests, which take hours
 	@$(RUN_TESTS) --jobs 1
 
-test-random: deps-system deps-redis-8 ## Run the Rust tests of the first two tiers, with a new seed for the property tests
+test-random: deps-system deps-redis-8 deps-pythons ## Run the Rust tests of the first two tiers, with a new seed for the property tests
 	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) SERIAL_ORDER_ROUNDS=100000 $(RUN_TESTS)
 
 test-variations: deps-system ## Run the slow variations of the tests in the first two tiers

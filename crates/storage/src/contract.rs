@@ -38,6 +38,8 @@
 //!   strictly for each key, even if the key is deleted and recreated. A store that replaces another
 //!   one does not reuse that store's revisions either, because the first write to a new or restored
 //!   store gets a revision that is derived from the time. Until then, a new store is at revision 0.
+//!   A single node also derives the revision of its first write after each start from the time,
+//!   because its data directory may be an older copy.
 //! - C14. Revisions and timestamps continue to increase after the store is reopened.
 //! - C15. A batch in which every item is either a check or a delete of a missing key is
 //!   `Unchanged`, unless it has an idempotency key.
