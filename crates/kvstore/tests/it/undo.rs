@@ -284,12 +284,12 @@ fn undo_shows_only_its_keys_and_logs_what_it_overwrites() {
     create_all(&mut wire, "pubsub:news:");
     succeed(&mut wire, "SET pubsub:news:text 1; CONFIG SET notify-keyspace-events EA");
     cli(&server, &format!("backup {}", fixture.path("backup")), 0);
-    succeed(&mut subscriber, "PSUBSCRIBE *");
+    succeed(&mut subscriber, "PSUBSCRIBE [^_]*");
     succeed(&mut watcher, "PSUBSCRIBE __keyevent*");
     let printed =
         cli(&server, &format!("undo {} --prefix= --overwrite", fixture.path("backup")), 0);
     succeed(&mut wire, "PUBLISH last 1; SET last 1");
-    assert_eq!(subscriber.next(), "[pmessage * last 1]");
+    assert_eq!(subscriber.next(), "[pmessage [^_]* last 1]");
     let keys =
         ["hash", "list", "set", "stream", "text", "zset"].map(|name| format!("pubsub:news:{name}"));
     let event = |key: &str| format!("[pmessage __keyevent* __keyevent@0__:set {key}]");

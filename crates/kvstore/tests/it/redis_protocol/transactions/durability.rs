@@ -25,6 +25,9 @@ fn pipelined_writes_share_one_commit() {
             })
             .expect("the metric")
     };
+    assert_eq!(wire.query("SET first 1"), "+OK");
+    eventually("the first write and the marker of database 0 are counted", || groups() == 2);
+
     let sets = (0..16).map(|number| format!("SET k{number} v")).collect::<Vec<_>>().join("; ");
     for pipeline in
         [&*sets, "INCR n; EXPIRE n 100 NX", "SET a 1 NX; DEL k1; HSET h f v; RENAME a b"]

@@ -178,5 +178,7 @@ fn remove_rows_of_deleted_keys(database: &TestDatabase, seconds_ahead: u32) {
          VALUES ('store_time', (extract(epoch FROM now()) + {seconds_ahead}) * 1000000) \
          ON CONFLICT (name) DO UPDATE SET value = excluded.value",
     ));
-    eventually("the rows are removed", || database.sql("SELECT count(*) FROM kv").trim() == "0");
+    // The marker of database 0 stays.
+    let rows = "SELECT count(*) FROM kv WHERE key NOT LIKE '%kv-part:mredis'";
+    eventually("the rows are removed", || database.sql(rows).trim() == "0");
 }
