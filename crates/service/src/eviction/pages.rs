@@ -9,16 +9,16 @@ use kvstore_structures::{
     record_sizes,
 };
 use kvstore_types::{
-    CollectionKind, Condition, Consistency, Edit, Entry, Expiry, Item, Key, Mutation, Page, Patch,
-    RangeQuery, Revision, Timestamp, Ttl, WriteBatch, limits::REDIS_NAME_BYTES_MAX,
-    redis_names::is_shortened,
+    CollectionKind, Condition, Consistency, Edit, Entry, Expiry, Item, Key, KeyRange, Mutation,
+    Page, Patch, Projection, RangeQuery, Revision, Timestamp, Ttl, WriteBatch,
+    limits::REDIS_NAME_BYTES_MAX, redis_names::is_shortened,
 };
 
 use crate::{
     Service,
     limits::{
         COLLECTED_NAMES_MAX, ELEMENT_INDEX_BYTES, ENTRY_OVERHEAD_BYTES, EVICTED_KEYS_MAX,
-        GROUP_OVERHEAD_BYTES, HIDDEN_ENTRY_BYTES, NAME_GRACE_SECONDS_MIN, PAGED_HEAD_BYTES_MAX,
+        HIDDEN_ENTRY_BYTES, NAME_GRACE_SECONDS_MIN, PAGED_HEAD_BYTES_MAX,
     },
     scheduler::writes::BatchWriteOutcome,
 };
@@ -82,14 +82,24 @@ impl Service {
         };
 
         let mut groups_bytes = 0;
-        if size.grouped_last_id.is_some() {
+        if let Some(tree) = size.groups_tree {
             // The stream must stay evictable if its groups cannot be read.
-            groups_bytes = self
-                .groups_size(head)
-                .await
-                .map_or(0, |groups| groups.bytes + groups.groups * GROUP_OVERHEAD_BYTES);
+            groups_bytes = self.range_bytes(tree.parts()).await.unwrap_or(0);
         }
         Some(size.bytes + index_bytes + groups_bytes + back_reference_bytes(head))
+    }
+
+    async fn range_bytes(&self, range: KeyRange) -> Result<u64, ServiceError> {
+        let mut query = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };
+        let mut bytes = 0;
+        loop {
+            let page = self.store.read_range(&query, Consistency::Linearizable).await?.value;
+            bytes += page.entries.iter().map(own_bytes).sum::<u64>();
+            if page.next.is_none() {
+                return Ok(bytes);
+            }
+            query.after = page.next;
+        }
     }
 
     /// Lets the name records of evicted keys expire. The notification of a delete still needs the name,
@@ -185,7 +195,6 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use kvstore_storage::{Budget, SystemClock, TimeLimits};
-    use kvstore_types::KeyRange;
 
     use super::*;
     use crate::ServiceLimits;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kvstore_types::{CollectionKind, Entry};
 
 use super::head::CollectionHead;
+use crate::part_keys::TreeId;
 
 /// The amount of data in a collection, which does not depend on how it is stored.
 pub struct CollectionSize {
@@ -12,6 +13,8 @@ pub struct CollectionSize {
     pub is_paged: bool,
     /// The last ID of a stream that has consumer groups.
     pub grouped_last_id: Option<u128>,
+    /// The tree that holds those groups.
+    pub groups_tree: Option<TreeId>,
 }
 
 impl CollectionSize {
@@ -26,6 +29,7 @@ impl CollectionSize {
             bytes: head.body.element_bytes(kind)?,
             is_paged: head.paged().is_some(),
             grouped_last_id: head.groups.map(|_| head.last_key),
+            groups_tree: head.groups.map(|groups| groups.tree),
         })
     }
 }

@@ -68,3 +68,13 @@ fn consumer_groups_count_with_their_streams() {
         format!("EVAL {} 1 {stream}", script.replace('/', "\n"))
     });
 }
+
+#[test]
+fn names_of_consumers_count_with_their_streams() {
+    let name = "n".repeat(1_000);
+    assert_rows_fit(200, |number| {
+        let consumers =
+            (0..20).map(|consumer| format!("; XGROUP CREATECONSUMER s{number} g {consumer}{name}"));
+        format!("XGROUP CREATE s{number} g 0 MKSTREAM{}", consumers.collect::<String>())
+    });
+}

@@ -47,6 +47,7 @@ impl KeyContents {
             bytes: value_len,
             is_paged: false,
             grouped_last_id: None,
+            groups_tree: None,
         });
 
         // Each element counts one separator byte. A hash instead adds only the braces of its JSON
