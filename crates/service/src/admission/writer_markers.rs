@@ -71,7 +71,7 @@ impl KeyWriters {
     }
 }
 
-/// What a node knows about the markers. Once it has seen them, a write only costs it one flag.
+/// The markers that a node has seen. After that, a write only costs it one flag.
 #[derive(Default)]
 pub(crate) struct WriterMarkers {
     lacks_rest_marker: AtomicBool,
@@ -94,7 +94,7 @@ impl WriterMarkers {
     }
 
     pub(crate) async fn mark_rest(&self, store: &dyn Store) -> Result<(), StoreError> {
-        if !exists(store, &REST_MARKER_KEY).await? {
+        if !is_stored_locally(store, &REST_MARKER_KEY).await {
             write_marker(store, &REST_MARKER_KEY).await?;
         }
 
@@ -128,7 +128,10 @@ impl WriterMarkers {
     /// Stores the Redis marker if there is no marker yet and database 0 is empty.
     pub(crate) async fn mark_if_empty(&self, store: &dyn Store) -> Result<(), StoreError> {
         let started = Instant::now();
-        if KeyWriters::read_from(store).await? == KeyWriters::Unknown {
+        let is_marked = is_stored_locally(store, &REDIS_MARKER_KEY).await
+            || is_stored_locally(store, &REST_MARKER_KEY).await;
+
+        if !is_marked && KeyWriters::read_from(store).await? == KeyWriters::Unknown {
             if has_keys(store).await? {
                 let rest = UNMARKED_CHECK_INTERVAL.max(started.elapsed() * COLLECTOR_REST_FACTOR);
                 *self.next_check() = Some(Instant::now() + rest);
@@ -178,6 +181,11 @@ fn is_in_database_0(key: &Key) -> bool {
 
 async fn exists(store: &dyn Store, marker: &Key) -> Result<bool, StoreError> {
     Ok(store.read(marker, Projection::Header, Consistency::Linearizable).await?.is_some())
+}
+
+/// A marker is never removed, so a node that has it need not ask the leader.
+async fn is_stored_locally(store: &dyn Store, marker: &Key) -> bool {
+    matches!(store.read(marker, Projection::Header, Consistency::Stale).await, Ok(Some(_)))
 }
 
 async fn write_marker(store: &dyn Store, key: &Key) -> Result<(), StoreError> {

@@ -456,7 +456,8 @@ fn objects_deleted_by_lifecycle_rule_are_reported_and_reuploaded() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("data");
     for value in ["1", "2", "3"] {
-        put(&server, "k", value);
+        // In database 0, the first write would take a second record for its marker.
+        put(&server, "db1:k", value);
         wait_until_archived(&server);
     }
     let last = export_entries(&server);
