@@ -22,11 +22,13 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("directory", "path"),
     ("file", "path"),
     ("folder", "path"),
+    ("interval", "every"),
     ("ssl", "tls"),
 ];
 
 /// Natural guesses that have too few words in common with their setting.
 const GUESSES: &[(&str, &str)] = &[
+    ("api_key", "token"),
     ("cert", "tls_cert"),
     ("cert_file", "tls_cert"),
     ("cluster_nodes", "replica_nodes"),
