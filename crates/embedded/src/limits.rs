@@ -76,7 +76,7 @@ pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
 /// from the time. It also skips a random number of revisions below this one. This number is more
 /// than the original store would use in half a year at 50,000 batches per second.
 pub(crate) const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
-/// The bound of the random number of revisions that a single node skips after a start, if it cannot
+/// The bound of the random number of revisions that a single node skips after startup, if it cannot
 /// derive its next revision from the time. A million such starts use half of the revisions between
 /// [`TIME_REVISION_MAX`] and 2^53.
 pub(crate) const STARTUP_REVISIONS_SKIPPED_MAX: u64 = 1 << 32;

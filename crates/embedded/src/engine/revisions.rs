@@ -6,7 +6,7 @@
 //! revisions per second, so this exceeds every revision that an earlier store has issued. If the
 //! clock is evidently wrong, the store instead skips a large, random number of revisions.
 //!
-//! A single node also jumps after every start, because it cannot tell whether its data directory has
+//! A single node also jumps after every startup, because it cannot tell whether its data directory has
 //! been replaced by an older copy, such as a volume snapshot.
 //!
 //! Only the node that evaluates a write chooses its revision. Replicas and replays take the revision
@@ -31,7 +31,7 @@ pub fn unused_revision(highest: Revision, now: Timestamp) -> Revision {
     })
 }
 
-/// Returns the revision of a single node's first write after a start. With a wrong clock, it skips
+/// Returns the revision of a single node's first write after startup. With a wrong clock, it skips
 /// fewer revisions than [`unused_revision`], because frequent starts must not use them up.
 pub(super) fn revision_after_start(last: Revision, now: Timestamp) -> Revision {
     time_revision(last, now)

@@ -1,4 +1,4 @@
-//! Tests the revisions with which a single node continues after a start, with clocks of all kinds.
+//! Tests the revisions with which a single node continues after startup, with clocks of all kinds.
 
 use std::{path::Path, sync::Arc};
 

@@ -122,7 +122,8 @@ pub(super) fn warn_about_point<S>(
     {
         warn(&format!(
             "revision {requested} is not a restorable point, so the closest earlier revision was \
-             restored"
+             restored; no write is missing if the store has skipped that revision, as it does \
+             after each startup"
         ))?;
     }
 
