@@ -41,7 +41,7 @@ impl RespServer {
     }
 
     /// Awaits `serving`. Meanwhile, this announces the node to the others on its PostgreSQL database,
-    /// and answers their requests.
+    /// and replies to their requests.
     pub fn beside_other_nodes<T: Send + 'static>(
         &self,
         serving: BoxFuture<'static, T>,

@@ -196,8 +196,6 @@ pub(crate) const CACHE_WAITERS_MEMORY_DIVISOR: u64 = 4;
 pub(crate) const CACHE_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// The estimated size of the key and the metadata of a hidden entry.
 pub(crate) const HIDDEN_ENTRY_BYTES: u64 = 128;
-/// The same for a consumer group, whose tables take about five hidden entries.
-pub(crate) const GROUP_OVERHEAD_BYTES: u64 = 5 * HIDDEN_ENTRY_BYTES;
 /// The cache may keep this much even if other data has taken its share, as long as the disk has space.
 pub(crate) const CACHE_BYTES_MIN: u64 = 16 << 20;
 /// Writes may exceed the cache's limit by at least this much before they wait.
@@ -233,11 +231,13 @@ pub(crate) const IDEMPOTENCY_RECORD_BYTES: u64 = 256;
 /// While database 0 has keys of an unknown origin, a write checks at most this often whether they are gone.
 pub(crate) const UNMARKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a node on PostgreSQL that is alone looks for others, whose requests it would have to answer.
+/// How often a node on PostgreSQL that knows no other one looks for them, because it must reply to their requests.
 pub(crate) const NODE_INBOX_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a node that follows the feed for such requests checks whether it is alone again.
+/// How often a node that follows the feed for such requests checks whether the others have left.
 pub(crate) const NODE_INBOX_WAIT: Duration = Duration::from_secs(2);
-/// A node has at least this long to answer, even if it has missed its announcements.
-pub(crate) const NODE_ANSWER_WAIT: Duration = Duration::from_millis(400);
-/// The number of requests or answers of other nodes that a node reads at a time.
+/// A node has at least this long to reply, even if it has missed its announcements.
+pub(crate) const NODE_REPLY_WAIT: Duration = Duration::from_millis(400);
+/// The pause before a node tries again to send or read such a message.
+pub(crate) const NODE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of requests or replies of other nodes that a node reads at a time.
 pub(crate) const NODE_MESSAGES_MAX: usize = 64;

@@ -28,7 +28,7 @@ pub struct TimeLimits {
     pub feed_lag: Duration,
     /// How long an invalidation waits for its connection, before that connection is closed.
     pub invalidation_wait: Duration,
-    /// A node on PostgreSQL counts as crashed if it neither answers a request nor has announced itself
+    /// A node on PostgreSQL counts as crashed if it neither replies to a request nor has announced itself
     /// for this long.
     pub node_silence: Duration,
 }
@@ -45,7 +45,7 @@ impl TimeLimits {
         lock_wait: Duration::from_secs(10),
         feed_lag: Duration::from_secs(3),
         invalidation_wait: Duration::from_secs(10),
-        node_silence: Duration::from_millis(1_500),
+        node_silence: Duration::from_secs(2),
     };
 
     /// The limits for tests, which an overloaded machine does not reach.

@@ -2,8 +2,8 @@
 //! in microseconds at which the record ends. Unlike an entry, the row uses no revision and does not
 //! appear in the change feed.
 //!
-//! A row is named `ROLE:ID:answers`. Version 0.3.0 omits the suffix, and counts any row that begins with
-//! its prefix.
+//! A row is named `ROLE:ID:PID`, with the process of the connection that wrote it. Version 0.3.0 omits
+//! that part, and counts any row that begins with its prefix.
 //!
 //! A node's database role may not delete from that table, so a new node takes over a row that has ended.
 
@@ -25,8 +25,6 @@ const LIFETIME_MICROS: i64 = PRESENCE_SECONDS as i64 * 1_000_000;
 /// A record that ends later than this was written before the database's clock was set back.
 const REMAINING_MICROS_MAX: i64 = 2 * LIFETIME_MICROS;
 
-const NAME_SUFFIX: &str = ":answers";
-
 pub(super) struct PresenceRows {
     pool: Arc<ConnectionPool>,
     own_id: u64,
@@ -38,8 +36,9 @@ impl PresenceRows {
         Self { pool: Arc::clone(pool), own_id: RandomState::new().hash_one(()) }
     }
 
+    /// Returns the name of this node's row without the PID.
     fn own_name(&self, role: NodeRole) -> String {
-        format!("{}{:016x}{NAME_SUFFIX}", name_prefix(role), self.own_id)
+        format!("{}{:016x}:", name_prefix(role), self.own_id)
     }
 }
 
@@ -69,15 +68,19 @@ impl NodePresence for PresenceRows {
         let prefix = name_prefix(role);
         let row = retried!(self.pool, pooled => pooled.query_one(
             &pooled.statements.other_nodes,
-            &[&name, &REMAINING_MICROS_MAX, &prefix],
+            &[&name, &REMAINING_MICROS_MAX, &prefix, &LIFETIME_MICROS],
         ))?;
 
         let names: Vec<&str> = rows::column(&row, 0)?;
-        let remaining_micros: Vec<i64> = rows::column(&row, 1)?;
-        let nodes = names.into_iter().zip(remaining_micros).map(|(name, remaining)| PresentNode {
-            id: id_in(name, prefix),
-            silence: Duration::from_micros((LIFETIME_MICROS - remaining).max(0).cast_unsigned()),
-        });
+        let silences: Vec<i64> = rows::column(&row, 1)?;
+        let disconnected: Vec<bool> = rows::column(&row, 2)?;
+        let nodes = names.into_iter().zip(silences).zip(disconnected).map(
+            |((name, micros), is_disconnected)| PresentNode {
+                id: id_in(name, prefix),
+                silence: Duration::from_micros(micros.max(0).cast_unsigned()),
+                is_disconnected,
+            },
+        );
         Ok(nodes.collect())
     }
 }
@@ -90,5 +93,6 @@ const fn name_prefix(role: NodeRole) -> &'static str {
 }
 
 fn id_in(name: &str, prefix: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_prefix(prefix)?.strip_suffix(NAME_SUFFIX)?, 16).ok()
+    let (id, _pid) = name.strip_prefix(prefix)?.split_once(':')?;
+    u64::from_str_radix(id, 16).ok()
 }

@@ -16,7 +16,7 @@ use crate::{
     },
     node::{
         channels::{SubscriptionKind, parse_channel},
-        subscriber_queries::{encode_query, sum_answers},
+        subscriber_queries::{encode_query, sum_replies},
     },
     protocol::reply::Reply,
 };
@@ -148,10 +148,10 @@ fn counts_of_database_peers(
         return Ok(HashMap::new());
     }
 
-    let answers =
+    let replies =
         context.view.block_on(node.ask_other_nodes("PUBSUB", encode_query(kind, names)))??;
-    sum_answers(&answers)
-        .map_err(|error| format!("ERR the answer of another node is invalid: {error}").into())
+    sum_replies(&replies)
+        .map_err(|error| format!("ERR the reply of another node is invalid: {error}").into())
 }
 
 fn may_see(caller: &Caller, name: &[u8]) -> bool {

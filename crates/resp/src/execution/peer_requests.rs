@@ -42,7 +42,7 @@ impl RespNode {
         }
     }
 
-    /// Announces a node on PostgreSQL and answers the others' requests, whenever it has clients.
+    /// Announces a node on PostgreSQL and replies to the others' requests, whenever it has clients.
     pub(crate) async fn serve_database_peers<Never>(&self) -> Never {
         if self.service.node_presence().is_none() {
             return pending().await;
@@ -74,13 +74,13 @@ impl RespNode {
     async fn answer_inbox<Never>(&self, mut inbox: NodeInbox<'_>) -> Never {
         loop {
             let requests = inbox.next().await;
-            // A request can kill the last connection, and the node must answer before it leaves.
+            // A request can kill the last connection, and the node must reply before it leaves.
             let _presence = self.presence.hold(self).await;
 
             join_all(requests.iter().map(|request| async {
-                let answer = self.handle_peer_message(request.body()).await.unwrap_or_default();
-                // If this fails, the sender reports that the node has not answered.
-                let _ = self.service.answer_node(request, answer).await;
+                let reply = self.handle_peer_message(request.body()).await.unwrap_or_default();
+                // If this fails, the sender reports that the node has not replied.
+                let _ = self.service.reply_to_node(request, reply).await;
             }))
             .await;
         }

@@ -11,7 +11,7 @@ impl RespNode {
         self.service.is_replicated() || self.service.node_presence().is_some()
     }
 
-    /// Returns the answers of the other nodes. `command` is named in a refusal.
+    /// Returns the replies of the other nodes. `command` is named in a refusal.
     pub(crate) async fn ask_other_nodes(
         &self,
         command: &str,

@@ -1,4 +1,4 @@
-//! The messages through which several nodes answer as one Redis. A message is a kind byte
+//! The messages through which several nodes act as one Redis. A message is a kind byte
 //! followed by a payload, and a node declines a kind that it does not know.
 
 use bytes::Bytes;

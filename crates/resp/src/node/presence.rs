@@ -22,7 +22,7 @@ pub(crate) struct Presence {
     /// Whether new connections need not wait.
     is_announced: watch::Sender<bool>,
     needed: Notify,
-    /// The requests that this node is sending or answering. They count like connections.
+    /// The requests that this node is sending or handling. They count like connections.
     requests: TaskTracker,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! query    the kind of subscription, then each name (none asks for all names)
-//! answer   each name that has subscribers, and their number
+//! reply    each name that has subscribers, and their number
 //! ```
 
 use std::collections::HashMap;
@@ -48,13 +48,13 @@ pub(crate) fn answer_query(channels: &Channels, mut query: &[u8]) -> Result<Byte
     Ok(out.into())
 }
 
-/// Adds up the answers of all nodes.
-pub(crate) fn sum_answers(answers: &[Bytes]) -> Result<HashMap<Bytes, usize>, DecodeError> {
+/// Adds up the replies of all nodes.
+pub(crate) fn sum_replies(replies: &[Bytes]) -> Result<HashMap<Bytes, usize>, DecodeError> {
     let mut counts = HashMap::new();
-    for answer in answers {
-        let mut rest = &answer[..];
+    for reply in replies {
+        let mut rest = &reply[..];
         while !rest.is_empty() {
-            let name = answer.slice_ref(rest.take_bytes()?);
+            let name = reply.slice_ref(rest.take_bytes()?);
             *counts.entry(name).or_default() += rest.take_varint()? as usize;
         }
     }

@@ -4,10 +4,11 @@
 //!    the announcement can therefore rely on the inbox.
 //! 2. The sender, which must be announced too, writes its [request](NodeMessageId).
 //! 3. An inbox follows the feed only while another node is announced. The feed has the request, which
-//!    the node answers with another write.
-//! 4. The sender reads the answers from the feed. It stops waiting for a node that no longer announces
-//!    itself, because the clients of a crashed node are gone. If a node is alive but does not answer, the
-//!    request fails, so a partial result is never taken for a complete one.
+//!    the node replies with another write.
+//! 4. The sender reads the replies from the feed. It stops waiting for a node that has lost its
+//!    connection or no longer announces itself, because the clients of a crashed node are gone. If a node
+//!    is alive but does not reply, the request fails, so a partial result is never taken for a complete
+//!    one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +24,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Service,
-    limits::{NODE_ANSWER_WAIT, NODE_INBOX_INTERVAL, NODE_INBOX_WAIT, NODE_MESSAGES_MAX},
+    limits::{
+        NODE_INBOX_INTERVAL, NODE_INBOX_WAIT, NODE_MESSAGES_MAX, NODE_REPLY_WAIT,
+        NODE_RETRY_INTERVAL,
+    },
 };
 
-/// A request or an answer of another node.
+/// A request or a reply of another node.
 pub struct NodeMessage {
     id: NodeMessageId,
     entry: Entry,
@@ -49,55 +53,60 @@ impl Service {
         presence.other_nodes(NodeRole::RedisClients).await
     }
 
-    /// Sends a request, and returns the answers of those `nodes` that have not crashed or left.
+    /// Sends a request, and returns the replies of those `nodes` that have not crashed or left.
     ///
     /// # Errors
-    /// Fails if the store fails, or if a running node does not answer in time.
+    /// Fails if the store fails, or if a running node does not reply in time.
     pub async fn ask_nodes(
         &self,
         mut nodes: Vec<u64>,
         body: Bytes,
     ) -> Result<Vec<Bytes>, ServiceError> {
         let request = getrandom::u64().map_err(|error| StoreError::Read(error.to_string()))?;
-        let mut cursor = self.store.changes_end().await?;
+        let deadline = Instant::now() + self.limits().time.queue_wait;
+        let mut cursor = retry_until(deadline, || self.store.changes_end()).await?;
         self.send_to_nodes(NodeMessageKind::Request, request, body).await?;
 
-        let deadline = Instant::now() + self.limits().time.queue_wait;
-        let mut next_check = Instant::now() + NODE_ANSWER_WAIT;
-        let mut answers = Vec::new();
+        let mut next_check = Instant::now() + NODE_REPLY_WAIT;
+        let mut replies = Vec::new();
         while !nodes.is_empty() {
             if Instant::now() >= deadline {
-                let cause = "another node on the database has not answered";
+                let cause = "another node on the database has not replied";
                 return Err(RejectionReason::ReadTimeout.caused_by(cause).into());
             }
 
-            // A node answers before it leaves, so the feed is read once more after the announcements.
+            // A node replies before it leaves, so the feed is read once more after the announcements.
             let mut running = None;
             if Instant::now() >= next_check {
-                running = Some(self.running_nodes().await?);
-                next_check = Instant::now() + NODE_ANSWER_WAIT / 4;
+                running = Some(retry_until(deadline, || self.running_nodes()).await?);
+                next_check = Instant::now() + NODE_REPLY_WAIT / 4;
             }
 
             let wait = match running {
                 Some(_) => Duration::ZERO,
                 None => next_check.saturating_duration_since(Instant::now()),
             };
-            for answer in self.receive(NodeMessageKind::Answer, &mut cursor, wait).await? {
-                if answer.id.request == request {
-                    nodes.retain(|node| *node != answer.id.sender);
-                    answers.push(answer.body());
+            let messages;
+            (messages, cursor) =
+                retry_until(deadline, || self.receive(NodeMessageKind::Reply, cursor, wait))
+                    .await?;
+            for reply in messages {
+                if reply.id.request == request && nodes.contains(&reply.id.sender) {
+                    nodes.retain(|node| *node != reply.id.sender);
+                    replies.push(reply.body());
                 }
             }
             if let Some(running) = running {
                 nodes.retain(|node| running.contains(node));
             }
         }
-        Ok(answers)
+        Ok(replies)
     }
 
     async fn running_nodes(&self) -> Result<Vec<u64>, StoreError> {
         let mut nodes = self.nodes_with_clients().await?;
-        nodes.retain(|node| node.silence < self.limits().time.node_silence);
+        nodes
+            .retain(|node| !node.is_disconnected && node.silence < self.limits().time.node_silence);
         Ok(nodes.iter().filter_map(|node| node.id).collect())
     }
 
@@ -107,12 +116,16 @@ impl Service {
         NodeInbox { service: self, cursor: self.store.changes_end().await.ok(), is_active: false }
     }
 
-    /// Sends the answer to a request.
+    /// Sends the reply to a request.
     ///
     /// # Errors
     /// Fails if the store fails.
-    pub async fn answer_node(&self, request: &NodeMessage, body: Bytes) -> Result<(), StoreError> {
-        self.send_to_nodes(NodeMessageKind::Answer, request.id.request, body).await
+    pub async fn reply_to_node(
+        &self,
+        request: &NodeMessage,
+        body: Bytes,
+    ) -> Result<(), StoreError> {
+        self.send_to_nodes(NodeMessageKind::Reply, request.id.request, body).await
     }
 
     /// Keeps the value of `notify-keyspace-events` for the nodes that have no clients, and therefore
@@ -146,24 +159,25 @@ impl Service {
         body: Bytes,
     ) -> Result<(), StoreError> {
         let item = NodeMessageId { sender: self.own_node_id(), request }.to_item(kind, body);
-        self.store.write(Arc::new(WriteBatch::one(item, None))).await.map(drop)
+        let batch = Arc::new(WriteBatch::one(item, None));
+        let deadline = Instant::now() + self.limits().time.queue_wait;
+        retry_until(deadline, || self.store.write(Arc::clone(&batch))).await.map(drop)
     }
 
-    /// Returns the other nodes' messages on the next page of the feed, and advances the cursor.
+    /// Returns the other nodes' messages on the next page of the feed, and the cursor after it.
     async fn receive(
         &self,
         kind: NodeMessageKind,
-        cursor: &mut FeedCursor,
+        cursor: FeedCursor,
         wait: Duration,
-    ) -> Result<Vec<NodeMessage>, StoreError> {
+    ) -> Result<(Vec<NodeMessage>, FeedCursor), StoreError> {
         let query = FeedQuery {
-            after: *cursor,
+            after: cursor,
             prefix: kind.key_prefix().into(),
             limit: NODE_MESSAGES_MAX,
             projection: Projection::Full,
         };
         let page = self.store.read_changes(query, wait).await?.value;
-        *cursor = page.next;
 
         let mut messages = Vec::new();
         for event in page.events {
@@ -174,7 +188,22 @@ impl Service {
                 messages.push(NodeMessage { id, entry });
             }
         }
-        Ok(messages)
+        Ok((messages, page.next))
+    }
+}
+
+/// Outlasts a short outage, such as the reconnection of the feed after a restart of the database.
+async fn retry_until<T, F: Future<Output = Result<T, StoreError>>>(
+    deadline: Instant,
+    attempt: impl Fn() -> F,
+) -> Result<T, StoreError> {
+    loop {
+        match attempt().await {
+            Err(error) if error.is_retryable() && Instant::now() < deadline => {
+                sleep(NODE_RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
     }
 }
 
@@ -218,9 +247,10 @@ impl NodeInbox<'_> {
             self.cursor.get_or_insert(end);
         }
 
-        let Some(cursor) = &mut self.cursor else { return Ok(Vec::new()) };
-        let mut requests =
+        let Some(cursor) = self.cursor else { return Ok(Vec::new()) };
+        let (mut requests, next) =
             service.receive(NodeMessageKind::Request, cursor, NODE_INBOX_WAIT).await?;
+        self.cursor = Some(next);
         self.is_active = !requests.is_empty();
 
         // After a pause of this node, a request that its sender has given up must not kill later clients.

@@ -22,7 +22,7 @@ pub enum ReadPool {
     Listing,
     /// A read that waits for the parts of collections.
     Parts,
-    /// A command that waits for the answers of other nodes.
+    /// A command that waits for the replies of other nodes.
     OtherNodes,
 }
 

@@ -18,15 +18,17 @@ pub enum NodeRole {
 /// A node that has announced a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PresentNode {
-    /// `None` for a node of version 0.3.0, which answers no requests.
+    /// `None` for a node of version 0.3.0, which ignores requests.
     pub id: Option<u64>,
-    /// The time since its last announcement.
+    /// The time since its last announcement, or since the database has started.
     pub silence: Duration,
+    /// Whether the connection of that announcement has ended. Behind a pooler, it outlives the node.
+    pub is_disconnected: bool,
 }
 
 #[async_trait]
 pub trait NodePresence: Send + Sync {
-    /// Returns this node's ID, which changes at each start.
+    /// Returns this node's ID, which changes with every restart.
     fn own_id(&self) -> u64;
 
     /// Records whether this node has a role. If it has, the record lasts for

@@ -1,4 +1,4 @@
-//! The entries through which nodes on PostgreSQL send each other requests and answers.
+//! The entries through which nodes on PostgreSQL send each other requests and replies.
 //!
 //! Like a [published message](super::messages), such an entry has a reserved key and a short TTL, and
 //! exists only to appear in the change feed. Its key has no second colon, so no version takes it for a
@@ -9,11 +9,11 @@ use kvstore_types::{Item, Key, Mutation};
 
 use super::{message_keys::RESERVED_SUFFIX, messages};
 
-/// The key of a request is `pubsub:node-ask-SENDER-REQUEST`, and that of an answer has `answer` instead.
+/// The key of a request is `pubsub:node-ask-SENDER-REQUEST`, and that of a reply has `reply` instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeMessageKind {
     Request,
-    Answer,
+    Reply,
 }
 
 impl NodeMessageKind {
@@ -21,12 +21,12 @@ impl NodeMessageKind {
     pub const fn key_prefix(self) -> &'static str {
         match self {
             Self::Request => "pubsub:node-ask-",
-            Self::Answer => "pubsub:node-answer-",
+            Self::Reply => "pubsub:node-reply-",
         }
     }
 }
 
-/// Identifies a request, or one node's answer to it.
+/// Identifies a request, or one node's reply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeMessageId {
     pub sender: u64,

@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use kvstore_testkit::{PostgresOptions, PostgresServer};
 use rustix::process::Signal;
 
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
     support::{
         backend::TestDatabase,
         resp_client::{LISTEN, RespClient, assert_starts_with, encode, split_command},
-        running::{JSON, PRODUCTION_LIMITS, ServerProcess, eventually},
+        running::{JSON, PRODUCTION_LIMITS, ServerProcess, eventually, kvstore},
     },
 };
 
@@ -194,11 +195,45 @@ fn running_node_that_does_not_answer_is_not_left_out() {
     let mut wire = RespClient::connect(&node);
     wire.query("PING");
 
-    // This record stays fresh for ten seconds.
+    // This record stays fresh for ten seconds, and names a process that keeps running.
     database.sql(
-        "INSERT INTO kv_meta VALUES ('redis_node:1:answers', (extract(epoch FROM now()) + 20) * 1000000)",
+        "INSERT INTO kv_meta SELECT 'redis_node:1:' || pid, (extract(epoch FROM now()) + 20) * 1000000 \
+         FROM pg_stat_activity WHERE backend_type = 'checkpointer'",
     );
     assert_starts_with(&wire.query("PUBSUB NUMPAT"), "-TRYAGAIN");
+}
+
+#[test]
+fn node_without_its_connection_is_left_out_while_its_record_is_fresh() {
+    let database = TestDatabase::create();
+    let node = database.start_node(&[&LISTEN[..], &PRODUCTION_LIMITS].concat());
+    let mut wire = RespClient::connect(&node);
+    wire.query("PING");
+
+    database.sql(
+        "INSERT INTO kv_meta VALUES ('redis_node:1:999999999', (extract(epoch FROM now()) + 20) * 1000000)",
+    );
+    assert_eq!(wire.query("PUBSUB NUMPAT"), ":0");
+}
+
+#[test]
+fn first_command_after_a_restart_of_the_database_covers_all_nodes() {
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let url = postgres.create_database().expect("a database");
+    let nodes = [(); 2].map(|()| {
+        let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
+        command.args(["--database-url", &url]).args(LISTEN);
+        ServerProcess::start_command(command)
+    });
+    let [mut wire, mut subscriber] = nodes.each_ref().map(RespClient::connect);
+    subscriber.query("SUBSCRIBE news");
+    assert_eq!(wire.query("PUBSUB NUMSUB news"), "[news :1]");
+
+    for _ in 0..3 {
+        postgres.restart().expect("PostgreSQL restarts");
+        eventually("the node reaches the database", || wire.query("SET k 1") == "+OK");
+        assert_eq!(wire.query("PUBSUB NUMSUB news"), "[news :1]");
+    }
 }
 
 #[test]
