@@ -146,8 +146,9 @@ test-image: root-access deps ## Build the container image with Buildah, and keep
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
 
+# The rolling upgrade on Citus starts at 0.2.0, whose nodes have no leases on the workers.
 test-citus: deps-test ## Crash the workers of a Citus cluster and change its shards, after you have installed Citus
-	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
+	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh ec6836ca "$(EARLIER)") && \
 	export KVSTORE_TEST_EARLIER_BINARY && \
 	$(RUN_TESTS) --jobs 1
 

@@ -13,7 +13,7 @@ pub(super) const RETURN_TO_SCHEMA_5: &str = "DELETE FROM refinery_schema_history
     DELETE FROM kv_meta WHERE name = 'field_ttls'";
 
 /// Tries to give a field a TTL, and returns the reply.
-pub(super) fn expire_field(node: &ServerProcess) -> String {
+fn expire_field(node: &ServerProcess) -> String {
     let mut client = RespClient::connect(node);
     assert_starts_with(&client.query("HSET h f v"), ":");
     client.query("HEXPIRE h 100000 FIELDS 1 f")

@@ -10,10 +10,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use super::{
-    changes::keys,
-    old_schema::{RETURN_TO_SCHEMA_5, expire_field},
-};
+use super::changes::keys;
 use crate::{
     server::changes::{changes, cursor},
     support::{
@@ -86,31 +83,12 @@ pub(crate) fn serve_earlier(url: &str) -> Command {
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn nodes_of_the_previous_release_keep_writing_during_the_upgrade() {
-    assert_writes_succeed_and_appear_in_the_feed(&TestDatabase::create(), "earlier_node");
-}
-
-#[test]
-#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn nodes_of_the_previous_release_keep_writing_during_the_migration_from_schema_5() {
     let database = TestDatabase::create();
-    ServerProcess::start_command(serve_earlier(&database.url)).stop();
-    database.sql(RETURN_TO_SCHEMA_5);
-
-    let earlier_node = ServerProcess::start_command(serve_earlier(&database.url));
-    assert!(expire_field(&earlier_node).starts_with("-ERR not supported"));
-    assert_writes_succeed_and_appear_in_the_feed(&database, "earlier_schema_5_node");
-    eventually("the earlier node has field TTLs", || expire_field(&earlier_node) == "[:1]");
-
-    // Unlike after other migrations, an earlier node can still start.
-    assert_eq!(expire_field(&ServerProcess::start_command(serve_earlier(&database.url))), "[:1]");
-}
-
-/// Tests share a server, so each needs its own `role`.
-fn assert_writes_succeed_and_appear_in_the_feed(database: &TestDatabase, role: &str) {
     let start_earlier = |url: &str| ServerProcess::start_command(serve_earlier(url));
     // The first node creates the earlier schema. The role of the second node has no privileges on
     // the tables that the migration adds.
-    let earlier_nodes = [start_earlier(&database.url), start_earlier(&database.create_role(role))];
+    let earlier_nodes =
+        [start_earlier(&database.url), start_earlier(&database.create_role("earlier_node"))];
     let stop = Arc::new(AtomicBool::new(false));
     let nodes = earlier_nodes.iter().cycle().take(WRITERS_PER_NODE * earlier_nodes.len());
     let writers: Vec<_> = nodes

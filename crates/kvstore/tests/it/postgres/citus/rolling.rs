@@ -1,4 +1,4 @@
-//! Tests a rolling upgrade of a routed store from the released version, which `make test-citus` builds.
+//! Tests a rolling upgrade of a routed store from version 0.2.0, which `make test-citus` builds.
 
 use kvstore_testkit::CitusCluster;
 
@@ -36,6 +36,6 @@ fn nodes_of_both_versions_share_a_routed_store() {
     });
     assert_eq!(tally.violations(), 0, "{tally:?}");
 
-    // The released version still starts, so the upgrade can be rolled back.
+    // The earlier version still starts, so the upgrade can be rolled back.
     start_earlier().stop();
 }
