@@ -305,7 +305,7 @@ impl Transaction<dyn TransactionWork> {
         self.has_waited_for_cache
     }
 
-    /// Gives the transaction a new place in the lock queue. The wait does not count against its deadline.
+    /// Moves the transaction to the end of the lock queue. The wait does not count against its deadline.
     pub(super) fn end_cache_wait(&mut self, id: u64, waited: Duration) {
         self.id = id;
         self.has_waited_for_cache = true;

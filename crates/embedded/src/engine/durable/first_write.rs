@@ -1,6 +1,6 @@
 //! Recognizes the ordinary writes that jump to an [unused revision](crate::engine::revisions). A
 //! write is the first one to a store if the store is at revision 0, or if the store's revision was
-//! set by an import with metadata. On a single node, the first write after each start jumps too.
+//! set by an import with metadata. On a single node, the first write after each startup jumps too.
 
 use std::sync::{
     Arc, OnceLock,

@@ -21,7 +21,7 @@ const READS: &[(&str, &str, &str)] = &[
     ("POST redis/", r#"["MGET", "k", "deleted"]"#, "current"),
     ("POST redis/", r#"["HGET", "hash", "field"]"#, "current"),
     ("POST redis/", r#"["SCAN", "0"]"#, "added"),
-    // A write that changes nothing is decided by a read alone.
+    // A write that changes nothing needs only a read.
     ("POST redis/", r#"["SET", "k", "v", "NX", "GET"]"#, "current"),
     ("GET changes/?cursor=FIRST", "", "current"),
     ("GET changes/?cursor=LAST", "", "HTTP/1.1 200"),

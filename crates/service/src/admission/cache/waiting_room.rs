@@ -1,5 +1,5 @@
 //! Limits the writes that wait for space in the cache, because each of them keeps its request's memory
-//! and its place among the requests in progress.
+//! and counts toward the limit of requests in progress.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,4 @@
-//! Tests that nodes on PostgreSQL answer the commands about clients as one server.
+//! Tests that nodes on PostgreSQL act as one server for the commands about clients.
 
 use std::thread;
 
