@@ -1,9 +1,6 @@
 //! `kvstore compact`: asks a running server to reclaim disk space, and shows the progress.
 
-use std::{
-    io::{self, Write as _},
-    time::Duration,
-};
+use std::{io::Write as _, time::Duration};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
@@ -18,6 +15,7 @@ use crate::{
     terminal::{
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -73,7 +71,7 @@ impl CompactCommand {
             let before = HumanBytes(before);
             let after = HumanBytes(after);
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "the data directory went from {before} to {after}, including the log"
             )?;
         }

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     exit::Exit,
     settings::{self, EffectiveSetting, SettingsArgs},
-    terminal::{escapes::escape_for_terminal, output},
+    terminal::{escapes::escape_for_terminal, output, streams},
 };
 
 /// The placeholder for a setting that has no value.
@@ -44,13 +44,13 @@ impl ConfigCommand {
 
         for name in settings::find_unknown_variables() {
             writeln!(
-                io::stderr(),
+                streams::stderr(),
                 "warning: ignoring the unknown variable {name}; `kvstore serve --help` lists the \
                  valid settings"
             )?;
         }
         for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
-            writeln!(io::stderr(), "warning: {}", escape_for_terminal(&warning))?;
+            writeln!(streams::stderr(), "warning: {}", escape_for_terminal(&warning))?;
         }
 
         let explained = settings::explain(&self.settings_args, &settings)?;
@@ -84,5 +84,5 @@ fn row(setting: &EffectiveSetting) -> [String; 3] {
 fn print_table(explained: &[EffectiveSetting]) -> io::Result<()> {
     let mut table = output::table(&["SETTING", "VALUE", "FROM"]);
     table.add_rows(explained.iter().map(row));
-    writeln!(io::stdout(), "{table}")
+    writeln!(streams::stdout(), "{table}")
 }

@@ -1,6 +1,6 @@
 //! `kvstore count`: counts the keys in a range, one page at a time.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 
@@ -8,7 +8,10 @@ use super::key_args::KeyRangeArgs;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
-    terminal::output::{self, OutputArgs},
+    terminal::{
+        output::{self, OutputArgs},
+        streams,
+    },
 };
 
 /// Count keys
@@ -39,7 +42,7 @@ impl CountCommand {
         if self.output_args.is_json() {
             output::print_json_line(&serde_json::json!({ "count": total }))?;
         } else {
-            writeln!(io::stdout(), "{total}")?;
+            writeln!(streams::stdout(), "{total}")?;
         }
         if total == 0 && !self.output_args.is_json() {
             self.range.explain_no_match()?;

@@ -1,9 +1,6 @@
 //! `kvstore delete`: deletes the given keys, or all keys with a given prefix.
 
-use std::{
-    collections::HashSet,
-    io::{self, Write},
-};
+use std::{collections::HashSet, io::Write};
 
 use anyhow::ensure;
 use clap::Args;
@@ -23,6 +20,7 @@ use crate::{
         confirm::confirm,
         output::{self, OutputArgs, counted},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -120,7 +118,7 @@ impl DeleteCommand {
         let total = count_keys(client, prefix).await?;
         let is_confirmed = total == 0 || self.yes || confirm_deletion(total, prefix)?;
         if !is_confirmed {
-            writeln!(io::stdout(), "nothing deleted")?;
+            writeln!(streams::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
 
@@ -131,7 +129,7 @@ impl DeleteCommand {
             return Ok(Exit::Ok);
         }
 
-        writeln!(io::stdout(), "deleted {}", counted(deleted, "key", "keys"))?;
+        writeln!(streams::stdout(), "deleted {}", counted(deleted, "key", "keys"))?;
         if deleted == 0 {
             self.syntax.explain_no_match(argument)?;
         }

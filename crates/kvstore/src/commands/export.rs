@@ -20,7 +20,7 @@ use crate::{
     },
     error::{RequestError, is_closed_pipe},
     exit::Exit,
-    terminal::{output, progress::ProgressMode},
+    terminal::{output, progress::ProgressMode, streams},
 };
 
 /// The status with which the server reports data that it cannot read.
@@ -160,10 +160,10 @@ impl ExportCommand {
 
         let destination = export.open_destination(client.url())?;
         if let Some(resume_key) = destination.resume_key()? {
-            writeln!(io::stderr(), "resuming after the key {resume_key:?}")?;
+            writeln!(streams::stderr(), "resuming after the key {resume_key:?}")?;
         } else if self.resume {
             writeln!(
-                io::stderr(),
+                streams::stderr(),
                 "found no interrupted export for this file; starting from the beginning"
             )?;
         }
@@ -205,9 +205,14 @@ impl ExportCommand {
         exported: &ExportOutput,
         export: &kvstore_transfer::ExportOptions,
     ) -> anyhow::Result<Exit> {
+        // The reader does not need any more entries, as in `kvstore export | head`.
+        if export.to_stdout() && result.as_ref().is_err_and(is_closed_pipe) {
+            return Ok(Exit::Ok);
+        }
+
         let outcome = result.map_err(|error| suspend_after_error(error, exported))?;
         if outcome == PassOutcome::Interrupted {
-            writeln!(io::stderr(), "interrupted; {}", exported.suspend())?;
+            writeln!(streams::stderr(), "interrupted; {}", exported.suspend())?;
             return Ok(Exit::Interrupted);
         }
 
@@ -227,9 +232,9 @@ impl ExportCommand {
         text: &str,
     ) -> io::Result<()> {
         if export.to_stdout() && !self.dry_run {
-            writeln!(io::stderr(), "{text}")
+            writeln!(streams::stderr(), "{text}")
         } else {
-            writeln!(io::stdout(), "{text}")
+            writeln!(streams::stdout(), "{text}")
         }
     }
 
@@ -266,8 +271,7 @@ fn problems(exported: &ExportOutput) -> Vec<String> {
     problems
 }
 
-/// Suspends a failed export and adds its state to the error. An error about a closed pipe is
-/// returned without that addition.
+/// Suspends a failed export and adds its state to the error.
 fn suspend_after_error(error: anyhow::Error, exported: &ExportOutput) -> anyhow::Error {
     let status = error.downcast_ref().and_then(ClientError::status);
     let advice = if status == Some(INTERNAL_SERVER_ERROR) {
@@ -277,10 +281,6 @@ fn suspend_after_error(error: anyhow::Error, exported: &ExportOutput) -> anyhow:
     };
 
     let error = explain_transfer(error);
-    if is_closed_pipe(&error) {
-        return error;
-    }
-
     let state = exported.suspend();
     RequestError::with_message(&error, format!("{error:#}; {state}{advice}"))
 }

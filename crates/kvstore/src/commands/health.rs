@@ -1,6 +1,6 @@
 //! `kvstore health`: reports the health of a node.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, ValueEnum};
 use kvstore_client::ClientError;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
-    terminal::output,
+    terminal::{output, streams},
 };
 
 /// Check the health of a node
@@ -44,12 +44,12 @@ impl HealthCommand {
         let default_format = if prefers_text { HealthFormat::Text } else { HealthFormat::Json };
         match self.output.unwrap_or(default_format) {
             HealthFormat::Text if self.verbose => {
-                writeln!(io::stdout(), "{}", format_lines(&health.document))?
+                writeln!(streams::stdout(), "{}", format_lines(&health.document))?
             }
             HealthFormat::Text => {
                 let status =
                     health.document.get("status").and_then(Value::as_str).unwrap_or("unknown");
-                writeln!(io::stdout(), "{}", escape(status.as_bytes()))?;
+                writeln!(streams::stdout(), "{}", escape(status.as_bytes()))?;
             }
             HealthFormat::Json => output::print_document(&health.document)?,
         }

@@ -1,13 +1,16 @@
 //! `kvstore incr`: atomically adds to an integer and prints the result.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use kvstore_text::escape;
 use kvstore_types::{Edit, Expiry, Ttl};
 
 use super::{patch::PatchArgs, put::parse_ttl};
-use crate::{exit::Exit, terminal::output};
+use crate::{
+    exit::Exit,
+    terminal::{output, streams},
+};
 
 /// Add to an integer and print the result
 ///
@@ -45,7 +48,7 @@ impl IncrCommand {
         if self.request.output_args.is_json() {
             output::print_json_line(&entry)?;
         } else {
-            writeln!(io::stdout(), "{}", escape(entry.value.as_deref().unwrap_or_default()))?;
+            writeln!(streams::stdout(), "{}", escape(entry.value.as_deref().unwrap_or_default()))?;
         }
         Ok(Exit::Ok)
     }

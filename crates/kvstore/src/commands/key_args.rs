@@ -10,7 +10,10 @@ use kvstore_types::Key;
 use crate::{
     error::FatalError,
     exit::Exit,
-    terminal::escapes::{escape_for_terminal, unescape},
+    terminal::{
+        escapes::{escape_for_terminal, unescape},
+        streams,
+    },
 };
 
 /// The characters that make a Redis pattern match more than one key.
@@ -72,7 +75,7 @@ impl KeySyntaxArgs {
     /// after a prefix or search string has matched no key.
     pub(super) fn explain_no_match(&self, argument: &str) -> io::Result<()> {
         let Some(hint) = self.literal_hint(argument) else { return Ok(()) };
-        writeln!(io::stderr(), "hint: {hint}")
+        writeln!(streams::stderr(), "hint: {hint}")
     }
 
     /// Returns a hint if the argument looks like a pattern or contains escapes.

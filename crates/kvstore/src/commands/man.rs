@@ -13,7 +13,7 @@ use clap_mangen::{
     roff::{Roff, bold, roman},
 };
 
-use crate::exit::Exit;
+use crate::{exit::Exit, terminal::streams};
 
 /// The prefix of the help line that lists the exit codes.
 const EXIT_CODES: &str = "Exit codes: ";
@@ -41,7 +41,7 @@ impl ManCommand {
         })?;
 
         writeln!(
-            io::stdout(),
+            streams::stdout(),
             "manual pages are in {}; read them with `man -l {0}/kvstore.1`",
             self.dir.display()
         )?;

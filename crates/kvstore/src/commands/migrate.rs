@@ -1,7 +1,7 @@
 //! `kvstore migrate`: creates or upgrades the PostgreSQL schema for
 //! `kvstore serve --storage postgres`.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, ValueEnum};
 use kvstore_postgres::{DistributeOutcome, Routing};
@@ -10,7 +10,7 @@ use crate::{
     exit::Exit,
     serve::database,
     settings::{SettingsArgs, StorageBackend},
-    terminal::output,
+    terminal::{output, streams},
 };
 
 /// Create or upgrade the PostgreSQL schema
@@ -79,7 +79,7 @@ impl MigrateCommand {
         output::print((summary + distribution_note).as_bytes())?;
 
         if let Some(access) = database::close_tables(&settings)? {
-            writeln!(io::stderr(), "warning: {access}")?;
+            writeln!(streams::stderr(), "warning: {access}")?;
         }
 
         if let Some(routing) = settings.database.routing()

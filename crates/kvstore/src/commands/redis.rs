@@ -13,7 +13,10 @@ use serde_json::Value;
 use crate::{
     client_args::{hints::explain_write, server::ServerArgs},
     exit::Exit,
-    terminal::output::{self, OutputArgs},
+    terminal::{
+        output::{self, OutputArgs},
+        streams,
+    },
 };
 
 /// Run a Redis command over HTTP
@@ -55,12 +58,12 @@ impl RedisCommand {
 
 fn print_reply(reply: &Value) -> io::Result<()> {
     if let Some(bytes) = redis_bytes(reply) {
-        return writeln!(io::stdout(), "{}", escape(&bytes));
+        return writeln!(streams::stdout(), "{}", escape(&bytes));
     }
 
     match reply {
         Value::Array(elements) => elements.iter().try_for_each(print_reply),
-        Value::Null => writeln!(io::stdout()),
-        number => writeln!(io::stdout(), "{number}"),
+        Value::Null => writeln!(streams::stdout()),
+        number => writeln!(streams::stdout(), "{number}"),
     }
 }

@@ -1,9 +1,6 @@
 //! `kvstore slowlog`: lists a node's latest slow requests.
 
-use std::{
-    io::{self, Write},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use clap::Args;
 use kvstore_client::SlowLogEntry;
@@ -15,6 +12,7 @@ use crate::{
     terminal::{
         escapes::show_binary,
         output::{self, OutputArgs},
+        streams,
     },
 };
 
@@ -39,7 +37,7 @@ impl SlowLogCommand {
         } else if log.entries.is_empty() {
             let threshold = Duration::from_micros(log.threshold_micros);
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "this node has logged no request that took {threshold:?} or longer"
             )?;
         } else {

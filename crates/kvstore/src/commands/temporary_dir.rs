@@ -7,7 +7,7 @@ use std::{
 
 use kvstore_storage::{Cleanup, creating_directories, remove_busy_dir};
 
-use crate::{error::FatalError, exit::Exit, resources::keep_files_private};
+use crate::{error::FatalError, exit::Exit, resources::keep_files_private, terminal::streams};
 
 pub(super) struct TemporaryDir {
     path: PathBuf,
@@ -58,7 +58,9 @@ impl TemporaryDir {
 fn remove(dir: &Path) {
     if let Err(error) = remove_busy_dir(dir) {
         let dir = dir.display();
-        let _ =
-            writeln!(io::stderr(), "warning: failed to remove {dir}: {error}; remove it manually");
+        let _ = writeln!(
+            streams::stderr(),
+            "warning: failed to remove {dir}: {error}; remove it manually"
+        );
     }
 }

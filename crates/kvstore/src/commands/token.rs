@@ -1,6 +1,6 @@
 //! `kvstore token`: manages API tokens and their permissions.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, Subcommand, ValueEnum};
 use kvstore_client::{Grant, NewToken};
@@ -9,6 +9,7 @@ use kvstore_text::escape;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
+    terminal::streams,
 };
 
 /// Create, list and revoke API tokens
@@ -135,7 +136,7 @@ impl TokenCreateCommand {
         };
 
         let created = self.server.client()?.create_token(&token).await.map_err(explain)?;
-        writeln!(io::stdout(), "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
+        writeln!(streams::stdout(), "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
         Ok(())
     }
 }
@@ -143,7 +144,7 @@ impl TokenCreateCommand {
 impl TokenRevokeCommand {
     async fn run(self) -> anyhow::Result<()> {
         self.server.client()?.revoke_token(&self.name).await.map_err(explain)?;
-        writeln!(io::stdout(), "{} is revoked", escape(self.name.as_bytes()))?;
+        writeln!(streams::stdout(), "{} is revoked", escape(self.name.as_bytes()))?;
         Ok(())
     }
 }
@@ -154,7 +155,7 @@ async fn list_tokens(server: &ServerArgs) -> anyhow::Result<()> {
     for token in tokens {
         let line =
             format_token(token.name, &token.grants, token.expires_at, token.requests_per_second);
-        writeln!(io::stdout(), "{line}")?;
+        writeln!(streams::stdout(), "{line}")?;
     }
     Ok(())
 }
@@ -163,7 +164,7 @@ async fn show_token(server: &ServerArgs) -> anyhow::Result<()> {
     let access = server.client()?.access().await.map_err(explain)?;
     let line =
         format_token(access.name, &access.grants, access.expires_at, access.requests_per_second);
-    writeln!(io::stdout(), "{line}")?;
+    writeln!(streams::stdout(), "{line}")?;
     Ok(())
 }
 

@@ -1,11 +1,14 @@
 //! `kvstore version`: prints the version of this binary and the formats that it supports.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use kvstore_embedded::DATA_FORMAT;
 
-use crate::{exit::Exit, terminal::output::OutputArgs};
+use crate::{
+    exit::Exit,
+    terminal::{output::OutputArgs, streams},
+};
 
 /// The commit hash, which `build.rs` sets for a build from a Git checkout.
 const COMMIT: Option<&str> = option_env!("BUILT_FROM_COMMIT");
@@ -26,13 +29,13 @@ impl VersionCommand {
             let formats = serde_json::json!({"data_directory": DATA_FORMAT, "api": "v1"});
             let document =
                 serde_json::json!({"version": version, "commit": commit, "formats": formats});
-            writeln!(io::stdout(), "{document}")?;
+            writeln!(streams::stdout(), "{document}")?;
             return Ok(Exit::Ok);
         }
 
-        writeln!(io::stdout(), "kvstore {version}")?;
-        writeln!(io::stdout(), "commit {}", commit.unwrap_or("unknown"))?;
-        writeln!(io::stdout(), "data directory format {DATA_FORMAT}, API v1")?;
+        writeln!(streams::stdout(), "kvstore {version}")?;
+        writeln!(streams::stdout(), "commit {}", commit.unwrap_or("unknown"))?;
+        writeln!(streams::stdout(), "data directory format {DATA_FORMAT}, API v1")?;
         Ok(Exit::Ok)
     }
 }

@@ -39,11 +39,6 @@ pub(crate) fn report_usage(error: &clap::Error) -> Exit {
 
 /// Prints an error to stderr and returns the exit code.
 pub(crate) fn report(error: &anyhow::Error) -> Exit {
-    if is_closed_pipe(error) {
-        // The reader does not need any more output, as in `kvstore list | head`.
-        return Exit::Ok;
-    }
-
     let message = format!("error: {}", escape_for_terminal(&format!("{error:#}")));
     // Ignore a write error, because there is nowhere to report it.
     let _ = writeln!(std::io::stderr(), "{}", systemd::as_error(&message));
@@ -53,10 +48,6 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
 
 /// Prints an error to stderr as one line of JSON and returns the exit code.
 pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
-    if is_closed_pipe(error) {
-        return Exit::Ok;
-    }
-
     let exit = exit_code(error);
     let line = match serde_json::to_string(&ErrorDocument::new(error, exit)) {
         Ok(document) => escape_json(&document),

@@ -7,3 +7,4 @@ pub(crate) mod entry_text;
 pub(crate) mod escapes;
 pub(crate) mod output;
 pub(crate) mod progress;
+pub(crate) mod streams;

@@ -1,24 +1,20 @@
 //! Output helpers. Commands print tables on a terminal, plain lines in a pipe, and JSON on request.
 
-use std::{
-    io::{self, IsTerminal, Write},
-    time::Duration,
-};
+use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, LineStyle, Table, TableStyle};
 use kvstore_text::escape_json;
 pub(crate) use kvstore_text::{counted, entries, shorten};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
-use super::escapes::escape_for_terminal;
+use super::{
+    escapes::escape_for_terminal,
+    streams::{stderr, stdout},
+};
 
 /// The minimum table width, because a terminal that does not know its width reports 0.
 const TABLE_COLUMNS_MIN: u16 = 80;
-
-/// How often to check whether stdout has been closed.
-const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The output format of `list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -64,7 +60,7 @@ pub(crate) fn print_rows<const N: usize>(
 ) -> io::Result<()> {
     let mut table = table(&header);
     table.set_content_arrangement(ContentArrangement::Disabled).add_rows(rows);
-    writeln!(io::stdout(), "{}", table.trim_fmt())
+    writeln!(stdout(), "{}", table.trim_fmt())
 }
 
 /// Creates a table that fits the terminal width and has only one rule, below the header.
@@ -84,38 +80,21 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
-/// Waits until the reader closes stdout. For a pipe, this can be detected without writing to it.
-pub(crate) async fn closed() -> io::Error {
-    while !is_stdout_closed() {
-        tokio::time::sleep(CLOSED_POLL_INTERVAL).await;
-    }
-    io::ErrorKind::BrokenPipe.into()
-}
-
-fn is_stdout_closed() -> bool {
-    let stdout = io::stdout();
-    // `poll` reports `ERR` for a pipe without a reader, even if no event is requested.
-    let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
-    let no_wait = Timespec::default();
-    let polled = poll(&mut poll_fds, Some(&no_wait));
-    polled.is_ok() && poll_fds.iter().any(|fd| fd.revents().contains(PollFlags::ERR))
-}
-
 /// Writes all bytes to stdout and flushes it.
 pub(crate) fn print(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = stdout();
     out.write_all(bytes)?;
     out.flush()
 }
 
 /// Prints a human-readable line to stdout. The line is escaped, because it may contain keys.
 pub(crate) fn print_message(message: &str) -> io::Result<()> {
-    writeln!(io::stdout(), "{}", escape_for_terminal(message))
+    writeln!(stdout(), "{}", escape_for_terminal(message))
 }
 
 /// Prints a warning to stderr. The message is escaped, because it may contain keys.
 pub(crate) fn warn(message: &str) -> io::Result<()> {
-    writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
+    writeln!(stderr(), "warning: {}", escape_for_terminal(message))
 }
 
 /// Prints a pretty-printed JSON document to stdout.

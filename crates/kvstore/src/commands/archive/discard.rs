@@ -15,6 +15,7 @@ use crate::{
     terminal::{
         confirm::confirm,
         output::{self, OutputArgs, counted},
+        streams,
     },
 };
 
@@ -53,7 +54,7 @@ impl ArchiveDiscardCommand {
         }
         let is_confirmed = self.yes || confirm_discard(history, &plan)?;
         if !is_confirmed {
-            writeln!(io::stdout(), "nothing was deleted")?;
+            writeln!(streams::stdout(), "nothing was deleted")?;
             return Ok(Exit::Ok);
         }
 
@@ -65,7 +66,7 @@ impl ArchiveDiscardCommand {
             )?;
         } else {
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "discarded history {history} ({})",
                 counted(objects as u64, "object", "objects")
             )?;
@@ -76,7 +77,7 @@ impl ArchiveDiscardCommand {
 
 fn warn_about_newest_history(history: HistoryId) -> io::Result<()> {
     writeln!(
-        io::stderr(),
+        streams::stderr(),
         "warning: history {history} is the most recently written one, so it may belong to the \
          running server. Discard it only if the server's health response reports a missing_writes \
          problem for this history"

@@ -2,7 +2,7 @@
 //! archive.
 
 use std::{
-    io::{self, Write as _},
+    io::Write as _,
     time::{Duration, Instant},
 };
 
@@ -15,7 +15,10 @@ use serde_json::json;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
-    terminal::output::{self, OutputArgs},
+    terminal::{
+        output::{self, OutputArgs},
+        streams,
+    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -74,7 +77,11 @@ impl ArchiveSnapshotCommand {
         if self.output.is_json() {
             output::print_json_line(&json!({"snapshot_at": taken}))?;
         } else {
-            writeln!(io::stdout(), "the snapshot of {} is in the archive", taken.escape_debug())?;
+            writeln!(
+                streams::stdout(),
+                "the snapshot of {} is in the archive",
+                taken.escape_debug()
+            )?;
         }
         Ok(Exit::Ok)
     }

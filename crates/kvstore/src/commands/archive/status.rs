@@ -15,6 +15,7 @@ use crate::{
     terminal::{
         escapes::escape_for_terminal,
         output::{self, OutputArgs, counted},
+        streams,
     },
 };
 
@@ -59,7 +60,7 @@ fn print_histories(histories: &[HistoryOverview]) -> io::Result<()> {
 
     if !histories.iter().any(|history| history.is_default) {
         writeln!(
-            io::stdout(),
+            streams::stdout(),
             "More than one history may be the latest, so a restore requires --history."
         )?;
     }
@@ -67,7 +68,7 @@ fn print_histories(histories: &[HistoryOverview]) -> io::Result<()> {
 }
 
 fn print_history(history: &HistoryOverview) -> io::Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = streams::stdout();
     let default_note = if history.is_default { " (restored by default)" } else { "" };
     writeln!(out, "history {}{default_note}", history.id)?;
 

@@ -8,11 +8,7 @@ mod receive;
 mod target;
 mod unpack;
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-    time::Instant,
-};
+use std::{io::Write, path::PathBuf, time::Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
@@ -29,6 +25,7 @@ use crate::{
     terminal::{
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -110,7 +107,7 @@ impl BackupCommand {
             }))?;
         } else {
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "backed up revision {revision} ({files} files, {}, {seconds:.1} s) to {dir}",
                 HumanBytes(bytes)
             )?;

@@ -23,7 +23,10 @@ use super::patch::explain_patch;
 use crate::{
     client_args::server::{ServerArgs, parse_idempotency_key},
     exit::Exit,
-    terminal::output::{self, OutputArgs},
+    terminal::{
+        output::{self, OutputArgs},
+        streams,
+    },
 };
 
 /// Write and delete several keys atomically
@@ -84,7 +87,7 @@ impl BatchCommand {
             } else {
                 ""
             };
-            writeln!(io::stdout(), "{count} done{revision_note}{replay_note}")?;
+            writeln!(streams::stdout(), "{count} done{revision_note}{replay_note}")?;
         }
         Ok(Exit::Ok)
     }
@@ -99,7 +102,7 @@ impl BatchCommand {
 
         if is_stdin && io::stdin().is_terminal() {
             writeln!(
-                io::stderr(),
+                streams::stderr(),
                 "enter one {{\"key\": ..., \"value\": ...}} object per line, then press Ctrl-D to \
                  submit the batch"
             )?;

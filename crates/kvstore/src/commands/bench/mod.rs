@@ -19,11 +19,7 @@ mod stats;
 mod workload;
 mod zipfian;
 
-use std::{
-    io::{self, Write},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io::Write, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -48,6 +44,7 @@ use crate::{
     terminal::{
         escapes::escape_for_terminal,
         output::{self, OutputArgs},
+        streams,
     },
 };
 
@@ -161,7 +158,7 @@ impl BenchCommand {
             Err(error) => {
                 if let Err(cleanup_error) = cleanup {
                     let message = format!("{cleanup_error:#}");
-                    writeln!(io::stderr(), "{}", escape_for_terminal(&message))?;
+                    writeln!(streams::stderr(), "{}", escape_for_terminal(&message))?;
                 }
                 Err(error)
             }
@@ -265,7 +262,7 @@ impl BenchCommand {
     ) -> anyhow::Result<Exit> {
         let interrupted = session.signals.is_interrupted();
         let Some(Measurement { load, outcome }) = measured else {
-            writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
+            writeln!(streams::stderr(), "interrupted while loading; nothing was measured")?;
             return Ok(Exit::Interrupted);
         };
 

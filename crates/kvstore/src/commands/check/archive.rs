@@ -1,9 +1,6 @@
 //! Checks the objects of an archive without restoring it, for `kvstore check`.
 
-use std::{
-    io::{self, Write},
-    time::Instant,
-};
+use std::{io::Write, time::Instant};
 
 use indicatif::HumanBytes;
 use kvstore_archive::CheckedArchive;
@@ -11,7 +8,12 @@ use kvstore_objects::ArchiveLocation;
 use kvstore_storage::CheckProgress;
 
 use super::report::{FindingPrinter, exit_for, print_summary};
-use crate::{error::FatalError, exit::Exit, serve::archive, terminal::output};
+use crate::{
+    error::FatalError,
+    exit::Exit,
+    serve::archive,
+    terminal::{output, streams},
+};
 
 /// Checks all objects in an archive and reports the restorable ranges.
 pub(super) async fn check_archive(
@@ -40,7 +42,7 @@ pub(super) async fn check_archive(
         }))?;
     } else {
         for range in &ranges {
-            writeln!(io::stdout(), "restorable: {range}")?;
+            writeln!(streams::stdout(), "restorable: {range}")?;
         }
         print_summary(
             location,

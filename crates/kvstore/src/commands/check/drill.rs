@@ -1,11 +1,7 @@
 //! `kvstore check --restore`: runs a restore drill, which proves that an archive can be restored by
 //! restoring it into a temporary directory.
 
-use std::{
-    io::{self, Write as _},
-    path::Path,
-    time::Instant,
-};
+use std::{io::Write as _, path::Path, time::Instant};
 
 use indicatif::HumanBytes;
 use kvstore_archive::{HistoryId, RestoreRequest, format_time};
@@ -21,7 +17,7 @@ use crate::{
     commands::{archive_download::ArchiveDownload, temporary_dir::TemporaryDir},
     error::FatalError,
     exit::Exit,
-    terminal::output,
+    terminal::{output, streams},
 };
 
 pub(super) async fn run(
@@ -91,7 +87,7 @@ fn print_result(
         }))?;
     } else {
         writeln!(
-            io::stdout(),
+            streams::stdout(),
             "restored and opened revision {revision}; the last write was at {last_write}, {age} \
              seconds ago"
         )?;

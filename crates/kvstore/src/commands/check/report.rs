@@ -11,7 +11,7 @@ use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
 use crate::{
     exit::Exit,
-    terminal::{output::OutputArgs, progress::TerminalProgress},
+    terminal::{output::OutputArgs, progress::TerminalProgress, streams},
 };
 
 /// Prints each finding as soon as it is reported.
@@ -54,7 +54,7 @@ impl FindingPrinter {
     /// Prints a line while the progress display is hidden. The methods of `CheckObserver` cannot
     /// fail, so the first error is kept for `finish`.
     fn print_line(&mut self, line: &str) {
-        let written = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}"));
+        let written = self.progress.printer().suspend(|| writeln!(streams::stdout(), "{line}"));
         if let Err(error) = written {
             self.output_error.get_or_insert(error);
         }
@@ -109,8 +109,10 @@ pub(super) fn print_summary(
     read_summary: &str,
 ) -> io::Result<()> {
     match findings {
-        0 => writeln!(io::stdout(), "sound: {checked} ({read_summary})"),
-        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read_summary})"),
-        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read_summary})"),
+        0 => writeln!(streams::stdout(), "sound: {checked} ({read_summary})"),
+        1 => writeln!(streams::stdout(), "DAMAGED: {checked}, 1 finding ({read_summary})"),
+        _ => {
+            writeln!(streams::stdout(), "DAMAGED: {checked}, {findings} findings ({read_summary})")
+        }
     }
 }

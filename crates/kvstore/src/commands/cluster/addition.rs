@@ -5,14 +5,14 @@
 //! same copy. The command therefore repeats its request while the node makes progress.
 
 use std::{
-    io::{self, Write as _},
+    io::Write as _,
     time::{Duration, Instant},
 };
 
 use kvstore_client::{Client, ClientError, MemberHealth, WriteOutcome};
 use kvstore_text::escape;
 
-use crate::limits::NEW_NODE_SAME_LAG_MAX;
+use crate::{limits::NEW_NODE_SAME_LAG_MAX, terminal::streams};
 
 /// The pause before a request is repeated, in case it has ended at once.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
@@ -52,7 +52,8 @@ pub(super) async fn add_member(
             return Err(error);
         }
 
-        let _ = writeln!(io::stderr(), "{} is still receiving the data", escape(url.as_bytes()));
+        let _ =
+            writeln!(streams::stderr(), "{} is still receiving the data", escape(url.as_bytes()));
         is_repeated = true;
         tokio::time::sleep(REPEAT_PAUSE).await;
     }

@@ -23,6 +23,7 @@ use crate::{
     exit::Exit,
     runtime::block_on,
     settings::SettingsArgs,
+    terminal::streams,
 };
 
 /// Show and change cluster membership
@@ -145,7 +146,7 @@ async fn remove_member(args: MemberArgs) -> anyhow::Result<Exit> {
 }
 
 fn print_result(message: &str) -> anyhow::Result<Exit> {
-    writeln!(io::stdout(), "{}", escape(message.as_bytes()))?;
+    writeln!(streams::stdout(), "{}", escape(message.as_bytes()))?;
     Ok(Exit::Ok)
 }
 
@@ -183,7 +184,7 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
              remove {}",
             member.url, member.id
         );
-        writeln!(io::stderr(), "{}", escape(advice.as_bytes()))?;
+        writeln!(streams::stderr(), "{}", escape(advice.as_bytes()))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `kvstore cluster init` and `kvstore cluster recover`, which create a cluster from the data
 //! directory of a stopped node.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use anyhow::{Context, bail};
 use kvstore_client::Client;
@@ -12,6 +12,7 @@ use crate::{
     error::FatalError,
     exit::Exit,
     settings::{ServerSettings, SettingsArgs, local_client_address},
+    terminal::streams,
 };
 
 pub(super) fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
@@ -30,7 +31,7 @@ pub(super) fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
         "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
         settings.data_dir.display()
     );
-    writeln!(io::stdout(), "{}", escape(message.as_bytes()))?;
+    writeln!(streams::stdout(), "{}", escape(message.as_bytes()))?;
     Ok(Exit::Ok)
 }
 
@@ -55,7 +56,7 @@ pub(super) fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
         "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others \
          with empty data directories"
     );
-    writeln!(io::stdout(), "{}", escape(message.as_bytes()))?;
+    writeln!(streams::stdout(), "{}", escape(message.as_bytes()))?;
     Ok(Exit::Ok)
 }
 

@@ -11,6 +11,7 @@ use super::contact::poll_health_until_members_respond;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
+    terminal::streams,
 };
 
 #[derive(Debug, Args)]
@@ -50,7 +51,7 @@ async fn check_restart_is_safe(client: &Client) -> anyhow::Result<Exit> {
 
     if cluster.nodes_to_spare == 0 {
         writeln!(
-            io::stderr(),
+            streams::stderr(),
             "the cluster cannot tolerate a node failure; it needs at least three members for that"
         )?;
         return Ok(Exit::NotFoundOrUnhealthy);
@@ -66,7 +67,7 @@ fn print_cluster(cluster: &ClusterHealth) -> io::Result<()> {
     }
 
     if let Some(problem) = &cluster.problem {
-        writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
+        writeln!(streams::stderr(), "{}", escape(problem.as_bytes()))?;
     }
     Ok(())
 }
@@ -81,7 +82,7 @@ fn print_member(node: &MemberHealth, problem: Option<String>) -> io::Result<()> 
         &number_or_dash(member.last_contact_ms),
         &problem.unwrap_or("ok".into()),
     ];
-    writeln!(io::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))
+    writeln!(streams::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))
 }
 
 fn number_or_dash(number: Option<u64>) -> String {

@@ -17,7 +17,7 @@ mod redis;
 mod redis_port;
 mod tls;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use kvstore_text::{counted, escape};
@@ -27,7 +27,7 @@ use self::diagnosis::{Diagnosis, DiagnosisLevel};
 use crate::{
     exit::Exit,
     settings::{self, ServerSettings, SettingsArgs, StorageBackend},
-    terminal::output,
+    terminal::{output, streams},
 };
 
 const HELP: &str = "Exit codes: 0 no problems were found, although there may be warnings; 1 at \
@@ -83,7 +83,7 @@ impl DoctorCommand {
             output::print(diagnoses.iter().map(format_diagnosis).collect::<String>().as_bytes())?;
             let problems = counted(problems as u64, "problem", "problems");
             let warnings = counted(warnings as u64, "warning", "warnings");
-            writeln!(io::stdout(), "{problems}, {warnings}")?;
+            writeln!(streams::stdout(), "{problems}, {warnings}")?;
         }
 
         Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })

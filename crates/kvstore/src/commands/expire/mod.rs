@@ -2,7 +2,7 @@
 
 mod prefix;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
@@ -16,6 +16,7 @@ use crate::{
     terminal::{
         confirm::confirm,
         output::{self, counted},
+        streams,
     },
 };
 
@@ -90,7 +91,7 @@ impl ExpireCommand {
         let total = change.count_selected().await?;
         let is_confirmed = total == 0 || self.yes || confirm_change(total, &prefix)?;
         if !is_confirmed {
-            writeln!(io::stdout(), "nothing changed")?;
+            writeln!(streams::stdout(), "nothing changed")?;
             return Ok(Exit::Ok);
         }
 
@@ -103,10 +104,10 @@ impl ExpireCommand {
             return Ok(Exit::Ok);
         }
 
-        writeln!(io::stdout(), "changed the TTL of {}", counted(changed, "key", "keys"))?;
+        writeln!(streams::stdout(), "changed the TTL of {}", counted(changed, "key", "keys"))?;
         if skipped > 0 {
             let keys = counted(skipped, "key", "keys");
-            writeln!(io::stdout(), "skipped {keys} that other clients wrote in the meantime")?;
+            writeln!(streams::stdout(), "skipped {keys} that other clients wrote in the meantime")?;
         } else if changed == 0 {
             self.request.syntax.explain_no_match(argument)?;
         }

@@ -11,7 +11,7 @@ use kvstore_types::{CollectionKind, Key, limits::ELEMENTS_MAX};
 use crate::{
     client_args::hints::explain,
     commands::key_args::KeySyntaxArgs,
-    terminal::{escapes::show_binary, output},
+    terminal::{escapes::show_binary, output, streams},
 };
 
 pub(super) struct CollectionReader<'a> {
@@ -48,7 +48,9 @@ impl CollectionReader<'_> {
         let first_revision = page.revision;
         destination.write(&page)?;
 
-        while let Some(cursor) = page.next_cursor {
+        while let Some(cursor) = page.next_cursor
+            && destination.has_reader()
+        {
             page = self.read_page(Some(&cursor)).await?;
             ensure!(
                 page.continues(kind, first_revision),
@@ -82,6 +84,10 @@ impl<'a> ElementDestination<'a> {
             return Ok(Self::File { file, path });
         }
         Ok(if output::stdout_is_terminal() { Self::Terminal } else { Self::RedirectedStdout })
+    }
+
+    fn has_reader(&self) -> bool {
+        matches!(self, Self::File { .. }) || !streams::is_stdout_closed()
     }
 
     fn write(&mut self, page: &ElementsResponse) -> anyhow::Result<()> {

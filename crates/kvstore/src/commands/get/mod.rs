@@ -3,10 +3,7 @@
 
 mod collection;
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-};
+use std::{io::Write, path::PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
@@ -20,7 +17,7 @@ use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
-    terminal::{entry_text::Audience, escapes::show_binary, output},
+    terminal::{entry_text::Audience, escapes::show_binary, output, streams},
 };
 
 /// Read the value of one or more keys
@@ -119,7 +116,7 @@ impl GetCommand {
         for (key, entry) in keys.iter().zip(entries) {
             match entry {
                 Some(entry) if self.is_json() => output::print_json_line(&entry)?,
-                Some(entry) => writeln!(io::stdout(), "{}", audience.line(&entry))?,
+                Some(entry) => writeln!(streams::stdout(), "{}", audience.line(&entry))?,
                 None => missing.push(key),
             }
         }

@@ -18,6 +18,7 @@ use crate::{
     terminal::{
         entry_text::Audience,
         output::{self, OutputFormat},
+        streams,
     },
 };
 
@@ -100,7 +101,7 @@ impl ListCommand {
         let limit = self.limit.unwrap_or(usize::MAX);
         let mut pages = self.pages(range, limit)?;
 
-        let mut out = BufWriter::new(io::stdout().lock());
+        let mut out = BufWriter::new(streams::stdout());
         let mut shown = 0;
         while shown < limit {
             let Some(mut entries) = pages.next_page().await.map_err(explain)? else { break };
@@ -111,6 +112,10 @@ impl ListCommand {
             }
             out.flush()?;
             shown += entries.len();
+
+            if streams::is_stdout_closed() {
+                break;
+            }
         }
         Ok(shown)
     }

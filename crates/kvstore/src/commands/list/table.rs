@@ -1,6 +1,6 @@
 //! Prints entries as a table, which is the default output of `kvstore list` on a terminal.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use comfy_table::{CellAlignment, ColumnConstraint, Row, Table, Width};
 use kvstore_client::{Entry, Pages};
@@ -10,7 +10,7 @@ use crate::{
     client_args::hints::explain,
     terminal::{
         entry_text::{Audience, describe_collection},
-        output,
+        output, streams,
     },
 };
 
@@ -38,10 +38,10 @@ pub(super) async fn print_table(
     rows.truncate(limit);
     let shown = rows.len();
 
-    writeln!(io::stdout(), "{}", build_table(columns, rows).trim_fmt())?;
+    writeln!(streams::stdout(), "{}", build_table(columns, rows).trim_fmt())?;
     if has_more {
         writeln!(
-            io::stderr(),
+            streams::stderr(),
             "showing only the first {shown} entries; use --limit, --start or a pipe to see more"
         )?;
     }

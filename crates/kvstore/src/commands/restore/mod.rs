@@ -12,10 +12,7 @@ mod report;
 mod staleness;
 mod unwritten;
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-};
+use std::{io::Write, path::PathBuf};
 
 use anyhow::ensure;
 use clap::Args;
@@ -44,6 +41,7 @@ use crate::{
     terminal::{
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -255,7 +253,7 @@ impl RestoreCommand {
                 "directory": self.data_dir.display().to_string(),
             }))?;
         } else {
-            writeln!(io::stdout(), "nothing to restore: {reason}")?;
+            writeln!(streams::stdout(), "nothing to restore: {reason}")?;
         }
         Ok(Exit::Ok)
     }

@@ -14,7 +14,10 @@ use kvstore_service::count_tokens;
 use rustix::process::geteuid;
 use serde_json::json;
 
-use crate::terminal::output::{self, OutputArgs, counted, warn};
+use crate::terminal::{
+    output::{self, OutputArgs, counted, warn},
+    streams,
+};
 
 pub(super) struct RestoreReport<'a> {
     /// What was restored, for the text output.
@@ -62,9 +65,14 @@ impl RestoreReport<'_> {
     }
 
     fn print_text(&self) -> io::Result<()> {
-        writeln!(io::stdout(), "restored {} into {}", self.description, self.data_dir.display())?;
         writeln!(
-            io::stdout(),
+            streams::stdout(),
+            "restored {} into {}",
+            self.description,
+            self.data_dir.display()
+        )?;
+        writeln!(
+            streams::stdout(),
             "it is a store of its own, {}, made from {}",
             self.store.identity,
             self.source_identity
@@ -80,13 +88,13 @@ impl RestoreReport<'_> {
                 .map(|location| format!(" --archive {}", shell_quote(&location.to_string())))
                 .unwrap_or_default();
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "start it with: kvstore serve --data-dir {}{archive_option}",
                 shell_quote(&self.data_dir.display().to_string())
             )?;
         } else {
             writeln!(
-                io::stdout(),
+                streams::stdout(),
                 "it belongs to the owner of that directory: start it as that user, or with: \
                  systemctl start kvstore"
             )?;
@@ -94,7 +102,7 @@ impl RestoreReport<'_> {
 
         if self.archive.is_some() {
             writeln!(
-                io::stderr(),
+                streams::stderr(),
                 "note: use --archive only if this store replaces the original server, which must \
                  be stopped. To run a copy alongside the original, omit --archive"
             )?;

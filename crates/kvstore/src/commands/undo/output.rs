@@ -16,6 +16,7 @@ use crate::{
     terminal::{
         output::{counted, print_json_line, warn},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -77,7 +78,7 @@ fn to_json(report: &UndoReport, source: Position, mode: UndoMode) -> serde_json:
 
 pub(super) fn print_text(report: &UndoReport, source: Position, mode: UndoMode) -> io::Result<()> {
     writeln!(
-        io::stdout(),
+        streams::stdout(),
         "{} {} from revision {} of {}, {} {}",
         if mode.is_dry_run { "would copy" } else { "copied" },
         counted(report.copied, "key", "keys"),
@@ -132,7 +133,7 @@ fn warn_about_kept_keys(report: &UndoReport) -> io::Result<()> {
 fn print_libraries(libraries: &LibraryReport, mode: UndoMode) -> io::Result<()> {
     let verb = if mode.is_dry_run { "would copy" } else { "copied" };
     let copied = counted(libraries.copied.len() as u64, "function library", "function libraries");
-    writeln!(io::stdout(), "{verb} {copied}")?;
+    writeln!(streams::stdout(), "{verb} {copied}")?;
 
     if !libraries.kept.is_empty() {
         let names = libraries.kept.join(", ");

@@ -4,7 +4,7 @@
 mod sum;
 mod tables;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use kvstore_client::{Client, UsagePage};
@@ -22,6 +22,7 @@ use crate::{
     terminal::{
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -75,7 +76,10 @@ impl UsageCommand {
         }
 
         if matches!(exit, Exit::Interrupted) {
-            writeln!(io::stderr(), "warning: the scan was stopped, so the result is incomplete")?;
+            writeln!(
+                streams::stderr(),
+                "warning: the scan was stopped, so the result is incomplete"
+            )?;
         } else if sum.totals.keys == 0 {
             self.syntax.explain_no_match(argument)?;
         }

@@ -6,7 +6,7 @@ use indicatif::{HumanBytes, HumanCount};
 use kvstore_client::{KeyUsage, UsagePage, UsageTotals};
 use kvstore_text::escape;
 
-use crate::terminal::{escapes::show_binary, output};
+use crate::terminal::{escapes::show_binary, output, streams};
 
 pub(super) fn print_folders(sum: &UsagePage) -> io::Result<()> {
     let mut folders: Vec<(&str, UsageTotals)> =
@@ -49,7 +49,7 @@ pub(super) fn print_rankings(sum: &UsagePage) -> io::Result<()> {
         ("RECENTLY CHANGED QUEUES", &sum.active),
     ] {
         if !keys.is_empty() {
-            writeln!(io::stdout())?;
+            writeln!(streams::stdout())?;
             output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(key_row))?;
         }
     }

@@ -1,6 +1,6 @@
 //! The output formats of `kvstore watch`. Changes go to stdout, and status events go to stderr.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::ValueEnum;
 use kvstore_client::Change;
@@ -9,7 +9,7 @@ use kvstore_types::{Key, Revision};
 
 use crate::terminal::{
     entry_text::{Audience, describe_collection},
-    output,
+    output, streams,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -28,11 +28,11 @@ impl WatchFormat {
         } else {
             detail.to_owned()
         };
-        Ok(writeln!(io::stderr(), "{line}")?)
+        Ok(writeln!(streams::stderr(), "{line}")?)
     }
 
     pub(super) fn print(self, batch: &[Change], audience: Audience) -> anyhow::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = streams::stdout();
         for change in batch {
             let line = match self {
                 Self::Plain => plain_line(change, audience),

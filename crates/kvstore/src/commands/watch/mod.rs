@@ -2,7 +2,7 @@
 
 mod format;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use kvstore_client::{Changes, ClientError, Retries};
@@ -13,7 +13,7 @@ use crate::{
     client_args::{hints::explain, server::ServerArgs},
     error::RequestError,
     exit::Exit,
-    terminal::{entry_text::Audience, output},
+    terminal::{entry_text::Audience, streams},
 };
 
 /// The status for a cursor that the change feed can no longer continue from.
@@ -63,8 +63,9 @@ impl WatchCommand {
         loop {
             // Exit as soon as the reader of stdout is gone, even if no key changes.
             let response = tokio::select! {
+                biased;
+                () = streams::stdout_closed() => return Ok(Exit::Ok),
                 response = changes.next() => response,
-                closed = output::closed() => return Err(closed.into()),
             };
 
             match response {
@@ -91,7 +92,7 @@ impl WatchCommand {
             && let Some(argument) = &self.prefix
             && let Some(hint) = self.syntax.literal_hint(argument)
         {
-            writeln!(io::stderr(), "hint: {hint}")?;
+            writeln!(streams::stderr(), "hint: {hint}")?;
         }
 
         // Disable retries so that every failure can be reported here. After a failure, the next
