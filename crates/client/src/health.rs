@@ -1,5 +1,6 @@
 //! Health and readiness checks.
 
+use kvstore_types::Timestamp;
 use serde_json::Value;
 
 use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
@@ -11,6 +12,8 @@ pub struct Health {
     pub healthy: bool,
     /// The complete health document.
     pub document: Value,
+    /// The time of the response by the server's clock, in whole seconds.
+    pub time: Timestamp,
 }
 
 /// A node's response to a readiness probe.
@@ -61,6 +64,7 @@ impl Client {
             return Err(ClientError::BadAnswer("the health document has no status".into()));
         }
 
-        Ok(Health { healthy: response.status == 200, document })
+        let time = Timestamp::from_micros(response.sent_at().as_microsecond());
+        Ok(Health { healthy: response.status == 200, document, time })
     }
 }

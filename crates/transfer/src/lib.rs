@@ -31,7 +31,7 @@ pub use files::{read_error_message, write_error_message};
 pub use fitting::{AppendTarget, ItemsRequest, is_body_too_large, send_items};
 pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};
 pub use import::{
-    ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
+    ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals, Loss,
     OpenedSource, RowOptions, SourceChanges,
 };
 pub use json::explain_syntax_error;

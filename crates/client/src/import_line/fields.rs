@@ -1,4 +1,4 @@
-//! Splits a line into its fields, and rejects a line that is not a JSON object with known fields.
+//! Splits a line into its fields, and rejects a line that is not a JSON object.
 
 use kvstore_types::WireEntry;
 use serde_json::value::RawValue;
@@ -10,8 +10,8 @@ pub(super) struct LineFields<'a> {
     pub(super) entry: WireEntry<'a>,
     pub(super) ttl: Option<&'a RawValue>,
     pub(super) redis_name: Option<&'a RawValue>,
-    /// Whether unknown fields from a newer version were ignored.
-    pub(super) has_later_members: bool,
+    /// The name of the first unknown field that is not null.
+    pub(super) unknown_field: Option<String>,
 }
 
 /// Returns a line as text, unless it is invalid UTF-8 or starts a JSON array.
@@ -40,6 +40,7 @@ impl<'a> LineFields<'a> {
                 "redis_name" => redis_name = non_null(raw),
                 // `paged` and `large` only describe how the value was stored and exported.
                 "paged" | "large" => {}
+                _ if non_null(raw).is_none() => {}
                 _ => {
                     first_unknown.get_or_insert_with(|| name.to_owned());
                 }
@@ -48,23 +49,18 @@ impl<'a> LineFields<'a> {
         });
         let entry = parsed.map_err(|error| invalid_item(&describe_json_error(&error)))?;
 
-        // A line with a `revision` comes from an export, possibly of a newer version that has more
-        // fields. Any other line must contain only known fields.
-        if entry.revision.is_none()
+        // The unknown field may be the missing one with a typing error.
+        if (entry.key.is_none() || entry.value.is_none())
             && let Some(name) = &first_unknown
         {
             return Err(invalid_item(&format!(
-                "unknown field `{name}`, expected one of `{}`, `ttl`",
+                "unknown field `{}`, expected one of `{}`, `ttl`",
+                name.escape_debug(),
                 WireEntry::NAMES.join("`, `")
             )));
         }
 
-        Ok(Self {
-            entry,
-            ttl: ttl.and_then(non_null),
-            redis_name,
-            has_later_members: first_unknown.is_some(),
-        })
+        Ok(Self { entry, ttl: ttl.and_then(non_null), redis_name, unknown_field: first_unknown })
     }
 }
 

@@ -52,9 +52,10 @@ pub struct ImportLine<'a> {
     pub has_expired: bool,
     /// Whether the expiry time was after the start of the year 9999 and was reduced to it.
     pub expires_earlier: bool,
-    /// Whether unknown fields from a newer version were ignored. They are allowed only in a line
-    /// that has a `revision`, as exported lines do.
-    pub has_later_members: bool,
+    /// The name of the first unknown field that is not null. Such fields are not part of the item.
+    pub unknown_field: Option<String>,
+    /// Whether the line has a `revision`, as the lines of an export with metadata do.
+    pub is_exported: bool,
     redis_name: Option<&'a RawValue>,
     /// The document as base64, followed by an `encoding` field. This is sent in place of a document
     /// that the server would otherwise normalize.
@@ -83,7 +84,8 @@ impl<'a> ImportLine<'a> {
     /// Returns a description of why the line is invalid.
     pub fn parse(line: &'a [u8], lines: Lines) -> Result<Self, ImportLineError> {
         let text = line_text(line)?;
-        let LineFields { entry, ttl, redis_name, has_later_members } = LineFields::parse(text)?;
+        let LineFields { entry, ttl, redis_name, unknown_field } = LineFields::parse(text)?;
+        let is_exported = entry.revision.is_some();
         let raw_key = entry.key.ok_or_else(|| invalid_item("missing field `key`"))?;
         let value = entry.value.ok_or_else(|| invalid_item("missing field `value`"))?;
 
@@ -121,7 +123,8 @@ impl<'a> ImportLine<'a> {
             key,
             has_expired: expiry.has_expired,
             expires_earlier: expiry.expires_earlier,
-            has_later_members,
+            unknown_field,
+            is_exported,
             redis_name,
             exact_value,
             contents,

@@ -88,20 +88,22 @@ fn unknown_fields_are_ignored_only_in_lines_with_a_revision() {
     for (lines, expected) in
         [(Lines::Entries, current_line), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)]
     {
-        for (line, has_later_members) in [(current_line, false), (&line_from_newer_version, true)] {
+        for (line, unknown_field) in
+            [(current_line, None), (&line_from_newer_version, Some("owner"))]
+        {
             let (parsed, mut out) =
                 (ImportLine::parse(line.as_bytes(), lines).expect(line), Vec::new());
             parsed.write_to(&mut out);
             assert_eq!(
-                (&*String::from_utf8_lossy(&out), parsed.has_later_members),
-                (expected, has_later_members)
+                (&*String::from_utf8_lossy(&out), parsed.unknown_field.as_deref()),
+                (expected, unknown_field)
             );
         }
     }
     for replacement in ["", r#""revision":null,"#] {
-        let error = item(&line_from_newer_version.replace(r#""revision":2,"#, replacement))
-            .expect_err("a line without a revision");
-        assert!(error.to_string().contains("unknown field `owner`"), "{error}");
+        let line = line_from_newer_version.replace(r#""revision":2,"#, replacement);
+        let parsed = ImportLine::parse(line.as_bytes(), Lines::Puts(NOW)).expect(&line);
+        assert_eq!((parsed.unknown_field.as_deref(), parsed.is_exported), (Some("owner"), false));
     }
 }
 

@@ -17,18 +17,19 @@ pub enum ImportFormat {
     Postgres,
     /// The output of `mysql --batch` or `INTO OUTFILE`.
     Mysql,
+    /// Tab-separated text without quotes or escapes.
+    Tsv,
 }
 
 /// A detected format, with the parameters that its reader needs.
+#[derive(Clone)]
 pub(super) enum DetectedFormat {
     /// Items, one on each line or in a JSON array.
     Lines,
     /// Items that can each span several lines.
     IndentedItems,
     Rows(RowSource),
-    Map {
-        warning: Option<String>,
-    },
+    Map,
     Etcd,
     Consul,
     Csv(CsvHeader),

@@ -10,6 +10,7 @@ use super::{
     batcher::Batcher,
     json_reader::JsonReader,
     lines::parser::parse_line,
+    loss::Loss,
     record::{ParsedLine, SourceRecord},
     rows::json::{JsonItem, RowSource, item_json},
 };
@@ -87,15 +88,15 @@ fn read_pages(
 
     if pages_without_rows > 0 {
         let pages = kvstore_text::counted(pages_without_rows, "page", "pages");
-        let reason = format!("skipped {pages} without the field {rows_field:?}");
-        batcher.report_missing(pages_without_rows, reason)?;
+        let reason = format!("it has {pages} without the field {rows_field:?}");
+        batcher.report_loss(Loss::UnseenKeys, reason)?;
     }
     if let Some(name) = next_page_field {
         let reason = format!(
             "the field {name:?} of the last page shows that more rows follow; import the remaining \
              pages too"
         );
-        batcher.report_missing(1, reason)?;
+        batcher.report_loss(Loss::UnseenKeys, reason)?;
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use super::{
     detect::detect_format,
     format::ImportFormat,
     input::{ImportInput, nothing_stored},
+    loss::Loss,
     redis::{self, KeySelection, RedisDumpFormat, RedisLogin, RedisSource, SourceChanges},
     rows::options::RowOptions,
     source::ImportSource,
@@ -49,6 +50,8 @@ pub struct ImportOptions {
     pub state: Option<PathBuf>,
     /// Skips invalid entries instead of stopping at the first one.
     pub skip_invalid: bool,
+    /// The losses that do not stop the import.
+    pub accepted_losses: Vec<Loss>,
     /// How long to keep retrying while the server is unavailable.
     pub retry_for: Duration,
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use kvstore_client::{Client, ImportOrigin, Lines};
 use kvstore_storage::{Clock, SystemClock};
 
@@ -66,13 +66,48 @@ impl ImportSource {
         }
     }
 
-    /// Starts reading on a dedicated thread. The thread is never joined, because it may block
-    /// indefinitely on a pipe. A dry run has no `target`.
+    /// Returns a second source that reads the same regular file from its beginning.
+    pub(super) fn reopen(&self) -> anyhow::Result<Self> {
+        Ok(match self {
+            Self::Input(input, format) => Self::Input(Box::new(input.reopen()?), format.clone()),
+            Self::RedisDump(input, format, selection) => {
+                Self::RedisDump(Box::new(input.reopen()?), format.clone(), selection.clone())
+            }
+            Self::Redis(..) => bail!("a Redis server is not a file"),
+        })
+    }
+
+    /// Starts reading for an import. A dry run has no `target`.
     pub(super) fn start(
-        mut self,
+        self,
         with_metadata: bool,
         rows: RowOptions,
         target: Option<Client>,
+        batcher: Batcher,
+    ) -> anyhow::Result<()> {
+        let large_lines = target.clone().map(LargeLineLimit::of_server).unwrap_or_default();
+        self.spawn(with_metadata, rows, large_lines, target.map(TargetServer::new), batcher)
+    }
+
+    /// Starts reading for a check, which asks the server only for its limits.
+    pub(super) fn start_check(
+        self,
+        with_metadata: bool,
+        rows: RowOptions,
+        server: &Client,
+        batcher: Batcher,
+    ) -> anyhow::Result<()> {
+        self.spawn(with_metadata, rows, LargeLineLimit::of_server(server.clone()), None, batcher)
+    }
+
+    /// Reads on a dedicated thread. The thread is never joined, because it may block indefinitely on
+    /// a pipe.
+    fn spawn(
+        mut self,
+        with_metadata: bool,
+        rows: RowOptions,
+        large_lines: LargeLineLimit,
+        target: Option<TargetServer>,
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
         // Messages cite line numbers only for `DetectedFormat::Lines`, the one resumable format.
@@ -85,9 +120,6 @@ impl ImportSource {
         let clock = SystemClock::default();
         let parse_mode =
             move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
-
-        let large_lines = target.clone().map(LargeLineLimit::of_server).unwrap_or_default();
-        let target = target.map(TargetServer::new);
 
         std::thread::Builder::new()
             .name("reader".into())
@@ -159,11 +191,7 @@ fn read_input(
         DetectedFormat::Rows(source) => {
             objects::read_rows(&mut JsonReader::new(input.reader()), source, parse_mode, batcher)
         }
-        DetectedFormat::Map { warning } => {
-            if let Some(warning) = warning {
-                ensure!(batcher.skips_invalid(), "{warning}");
-                batcher.note(warning.clone())?;
-            }
+        DetectedFormat::Map => {
             objects::read_map(&mut JsonReader::new(input.reader()), parse_mode, batcher)
         }
         DetectedFormat::Etcd => {

@@ -5,11 +5,12 @@ use serde_json::{error::Category, value::RawValue};
 
 use crate::problem::{ApiProblem, ProblemKind};
 
-/// Returns the body as a string.
+/// Returns the body as a string, without the byte order mark with which an editor may start a file.
 ///
 /// # Errors
 /// Fails if the body is not valid UTF-8.
 pub(crate) fn text(body: &[u8]) -> Result<&str, ApiProblem> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     std::str::from_utf8(body).map_err(|error| {
         let before = body.get(..error.valid_up_to()).unwrap_or_default();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;

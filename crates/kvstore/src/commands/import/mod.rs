@@ -4,13 +4,19 @@
 mod row_args;
 
 use std::{
-    io::{self, Write},
+    io::Write,
     path::{Path, PathBuf},
 };
 
-use clap::{Args, ValueEnum};
+use clap::{
+    Args, ValueEnum,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
 use encoding_rs::Encoding;
-use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals, SourceChanges};
+use kvstore_transfer::{
+    ImportFormat, ImportOutcome, ImportReport, ImportTotals, Loss, ProgressTotal, ProgressUnit,
+    SourceChanges,
+};
 
 use self::row_args::RowArgs;
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
@@ -24,7 +30,8 @@ use crate::{
     settings,
     terminal::{
         output::{self, OutputArgs},
-        progress::ProgressMode,
+        progress::{ProgressMode, TerminalProgress},
+        streams,
     },
 };
 
@@ -34,6 +41,7 @@ use crate::{
 /// `ttl` in seconds or `expires_at`. A CSV file needs the columns `key` and `value` unless you use
 /// `--key`. Input compressed with gzip or zstd is detected by name or content. The import stops
 /// with exit code 2 at an invalid entry, and at one that would lose data, such as a repeated key.
+/// A regular file is checked first, so none of it is stored in that case.
 ///
 /// A line with `append` instead of `value` adds elements to a collection. `kvstore export` writes
 /// such lines for large collections.
@@ -41,10 +49,9 @@ use crate::{
 pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin
     ///
-    /// NDJSON is stored as it arrives, even from a pipe. A JSON object at the start of the input
-    /// can be either a map of keys to values or the first of many rows. Before importing it as a
-    /// map, the command therefore checks the whole input. To do so, it reads a file twice, or
-    /// buffers piped input in a temporary file.
+    /// Input from a pipe is stored as it arrives. However, a JSON object at its start can be either
+    /// a map of keys to values or the first of many rows. Before importing it as a map, the command
+    /// therefore checks the whole input, which it buffers in a temporary file.
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
@@ -52,8 +59,8 @@ pub(super) struct ImportCommand {
     ///
     /// The CSV importer skips empty rows. With a warning, it also skips repeated headers and up to
     /// 99 title rows above the header. A row above the header that looks like data is rejected.
-    /// The importer always trims spaces around keys. It trims other cells only if the header is
-    /// also padded with spaces. An `expires_at` needs a time zone. Ambiguous dates such as
+    /// The importer trims spaces around a key unless it is quoted. It trims other cells only if the
+    /// header is also padded with spaces. An `expires_at` needs a time zone. Ambiguous dates such as
     /// `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
@@ -112,7 +119,7 @@ pub(super) struct ImportCommand {
     /// such as a row from another database, gets its version as its revision.
     ///
     /// If the export comes from a newer version and contains unknown fields, the import stops,
-    /// unless `--skip-invalid` lets it drop those fields.
+    /// unless `--accept-loss extra-fields` lets it drop those fields.
     #[arg(long, help_heading = "Input options")]
     with_metadata: bool,
 
@@ -121,7 +128,8 @@ pub(super) struct ImportCommand {
     /// An import records its progress in `FILE.import-state` and deletes that state file when it
     /// finishes. If the state file exists, idempotency keys ensure that no batch is applied twice.
     /// Without a state file, `--resume` imports everything again. Resuming later does not extend an
-    /// entry's `expires_at` time, so entries that have expired in the meantime are skipped.
+    /// entry's `expires_at` time, so entries that have expired in the meantime are skipped. If the
+    /// outcome of a batch is unknown, the import can be resumed for 23 hours.
     #[arg(long)]
     resume: bool,
 
@@ -136,12 +144,15 @@ pub(super) struct ImportCommand {
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
-    /// Skip invalid entries, accept losses, and exit with 0
-    ///
-    /// An entry that can only be stored with a loss or a guess is then stored with a warning. For
-    /// example, the last row with a repeated key wins, and a time without a zone is read as UTC.
+    /// Skip the entries that cannot be stored, and exit with 0
     #[arg(long)]
     skip_invalid: bool,
+
+    /// Store entries although that loses or guesses this, and print a warning
+    ///
+    /// Separate several names with commas.
+    #[arg(long, value_name = "LOSS", value_delimiter = ',', value_parser = loss_parser())]
+    accept_loss: Vec<Loss>,
 
     /// How to report progress on stderr
     ///
@@ -177,6 +188,8 @@ enum ImportFormatArg {
     Postgres,
     /// The tab-separated output of `mysql --batch` or `INTO OUTFILE`, with a header
     Mysql,
+    /// Tab-separated text without quotes or escapes, as from `sqlite3 -header -tabs`
+    Tsv,
 }
 
 /// Another import would not delete the copies of the keys that Redis has lost in the meantime.
@@ -200,7 +213,7 @@ impl ImportCommand {
 
         let client = self.server.client()?;
         check_connection(&client).await?;
-        let report = import.run(source, client, &frontend).await?;
+        let report = import.run(source, client, &frontend).await.map_err(explain_transfer)?;
         self.finish(report)
     }
 
@@ -215,6 +228,7 @@ impl ImportCommand {
                 ImportFormatArg::Csv => ImportFormat::Csv,
                 ImportFormatArg::Postgres => ImportFormat::Postgres,
                 ImportFormatArg::Mysql => ImportFormat::Mysql,
+                ImportFormatArg::Tsv => ImportFormat::Tsv,
             }),
             encoding: self.encoding,
             rows: (&self.rows).into(),
@@ -228,6 +242,7 @@ impl ImportCommand {
             resume: self.resume,
             state: self.state.clone(),
             skip_invalid: self.skip_invalid,
+            accepted_losses: self.accept_loss.clone(),
             retry_for: self.retry_args.duration(),
         }
     }
@@ -243,7 +258,7 @@ impl ImportCommand {
     }
 
     const fn is_success(&self, totals: &ImportTotals) -> bool {
-        totals.skipped == 0 || self.skip_invalid
+        totals.refused == 0 && (totals.skipped == 0 || self.skip_invalid)
     }
 
     fn finish(&self, report: ImportReport) -> anyhow::Result<Exit> {
@@ -283,7 +298,15 @@ impl ImportCommand {
                 "expired": totals.expired,
             }))?;
         } else {
-            writeln!(io::stdout(), "{}", summary(&totals))?;
+            writeln!(streams::stdout(), "{}", summary(&totals))?;
+        }
+
+        if totals.cached > 0 {
+            let entries = output::counted(totals.cached, "entry is", "entries are");
+            let notice = format!("{entries} under a --cache-prefix, so the server may evict them");
+            TerminalProgress::start(self.progress, ProgressUnit::Entries, ProgressTotal::Unknown)
+                .printer()
+                .print(&notice);
         }
 
         if self.is_success(&totals) {
@@ -291,7 +314,7 @@ impl ImportCommand {
         }
 
         writeln!(
-            io::stderr(),
+            streams::stderr(),
             "some of the input could not be stored; use --skip-invalid to ignore such entries"
         )?;
         Ok(Exit::Error)
@@ -305,7 +328,7 @@ impl ImportCommand {
         };
 
         writeln!(
-            io::stderr(),
+            streams::stderr(),
             "the copy may differ from Redis, because {change} during {period}; {START_OVER}, and \
              then {remedy}. To accept such changes, use --allow-changes"
         )?;
@@ -320,7 +343,7 @@ impl ImportCommand {
             return Err(FatalError::new(Exit::Interrupted, message).into());
         }
 
-        writeln!(io::stderr(), "{message}")?;
+        writeln!(streams::stderr(), "{message}")?;
         Ok(Exit::Interrupted)
     }
 }
@@ -344,7 +367,7 @@ fn summary(totals: &ImportTotals) -> String {
 
 /// Prints the totals of a dry run.
 fn report_dry_run(totals: ImportTotals, output_args: &OutputArgs) -> anyhow::Result<()> {
-    let ImportTotals { lines, entries, skipped, expired } = totals;
+    let ImportTotals { lines, entries, skipped, expired, .. } = totals;
     if output_args.is_json() {
         output::print_json_line(&serde_json::json!({
             "lines": lines,
@@ -356,7 +379,7 @@ fn report_dry_run(totals: ImportTotals, output_args: &OutputArgs) -> anyhow::Res
     } else {
         let read = totals.entries_read();
         writeln!(
-            io::stdout(),
+            streams::stdout(),
             "{read} read: {entries} would be stored, {expired} had expired, {skipped} can't be \
              stored"
         )?;
@@ -367,4 +390,11 @@ fn report_dry_run(totals: ImportTotals, output_args: &OutputArgs) -> anyhow::Res
 fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
     Encoding::for_label_no_replacement(label.as_bytes())
         .ok_or("unknown encoding; use a label such as windows-1252, shift_jis or utf-16le")
+}
+
+fn loss_parser() -> impl TypedValueParser<Value = Loss> {
+    let names = Loss::ALL.map(|loss| PossibleValue::new(loss.name()).help(loss.help()));
+    PossibleValuesParser::new(names).try_map(|name| {
+        Loss::ALL.into_iter().find(|loss| loss.name() == name).ok_or("unknown loss")
+    })
 }

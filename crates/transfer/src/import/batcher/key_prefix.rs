@@ -11,7 +11,7 @@ use crate::{
     json::{self, RawFields},
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct KeyPrefix(pub(crate) String);
 
 impl KeyPrefix {
@@ -23,12 +23,12 @@ impl KeyPrefix {
         buffer: &'a mut Vec<u8>,
     ) -> ParsedLine<'a> {
         match line {
-            ParsedLine::Item { mut key, json, data_loss, note } if !self.0.is_empty() => {
+            ParsedLine::Item { mut key, json, losses, note } if !self.0.is_empty() => {
                 match self.rename(json, &mut key) {
                     Ok(renamed) => *buffer = renamed,
                     Err(reason) => return ParsedLine::Invalid(reason),
                 }
-                ParsedLine::Item { key, json: buffer, data_loss, note }
+                ParsedLine::Item { key, json: buffer, losses, note }
             }
             // An expired entry is not stored, so a key that becomes too long is no error.
             ParsedLine::Expired { mut key } => match self.prepend_or_shorten(&mut key, &mut None) {

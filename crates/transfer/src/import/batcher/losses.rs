@@ -5,31 +5,14 @@ use std::collections::BTreeMap;
 
 use kvstore_types::Key;
 
-use crate::{
-    import::record::{data_loss::DataLoss, display::display_key},
-    limits::IMPORT_LOSSES_SHOWN_MAX,
-};
+use crate::{import::record::display::display_key, limits::IMPORT_LOSSES_SHOWN_MAX};
 
 /// The warning for an expiry time that was reduced to the maximum.
 pub(crate) const TTL_CLAMPED: &str =
     "had an expiry time after 9999-01-01, and will expire on that day";
 
-/// An entry that was exported by a newer server.
-pub(crate) const UNKNOWN_FIELDS: DataLoss = DataLoss {
-    refusal: "has fields that are unknown to this version; to store it without them",
-    warning: "had fields unknown to this version, which were dropped",
-};
-/// A row that overwrites an earlier row with the same key.
-pub(super) const KEY_REPLACED: DataLoss = DataLoss {
-    refusal: "has the same key as an earlier row; to keep only the last row for each key",
-    warning: "replaced an earlier row with the same key",
-};
-/// A row that repeats a key without overwriting the earlier row. This happens if the later row has
-/// expired, or if the import restores metadata.
-pub(super) const KEY_REPEATED: DataLoss = DataLoss {
-    refusal: "has the same key as an earlier row; to continue anyway",
-    warning: "repeated the key of an earlier row",
-};
+/// The warning for a row that loses nothing by repeating a key.
+pub(super) const SAME_ROW: &str = "occurred again with the same contents, and counted once";
 
 /// The number of affected entries and the first few keys, for each kind of loss.
 #[derive(Debug, Default)]

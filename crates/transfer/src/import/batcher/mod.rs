@@ -18,6 +18,7 @@ pub(super) mod key_prefix;
 pub(super) mod losses;
 mod pending_batch;
 mod repeated_keys;
+pub(super) mod settings;
 
 use anyhow::Context;
 use kvstore_types::Key;
@@ -27,33 +28,22 @@ use self::{
     documents::convert_to_document,
     gap_detector::{CollectionGap, GapDetector},
     key_prefix::KeyPrefix,
-    losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
+    losses::{DataLosses, SAME_ROW},
     pending_batch::PendingBatch,
-    repeated_keys::{RepeatedKeys, hash},
+    repeated_keys::{Contents, RepeatedKeys, Repetition, hash},
+    settings::BatcherSettings,
 };
 use super::{
     batch::{ImportBatch, OnInvalid, ReaderMessage},
+    loss::{DataLoss, Loss},
     reader_queue::ReaderQueue,
     record::{
         PLACEHOLDER_BYTES, ParsedLine, SourceRecord,
         append::AppendRequest,
-        data_loss::DataLoss,
-        display::{describe_library, display_key},
+        display::{describe_library, on_one_line},
     },
     state::{ImportTotals, InputRange},
 };
-
-pub(super) struct BatcherSettings {
-    pub(super) on_invalid: OnInvalid,
-    pub(super) prefix: KeyPrefix,
-    /// Whether the later item wins if a key occurs twice in a batch. Otherwise, the later item is
-    /// invalid.
-    pub(super) last_duplicate_wins: bool,
-    /// Whether to look for repeated keys.
-    pub(super) reports_repeated_keys: bool,
-    /// Whether string values that contain valid JSON are stored as JSON documents.
-    pub(super) detects_documents: bool,
-}
 
 /// Builds batches from the lines of a source.
 pub(super) struct Batcher {
@@ -105,8 +95,9 @@ impl Batcher {
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut renamed_json = Vec::new();
         let parsed = self.settings.prefix.apply(record.parsed, &mut renamed_json);
-        let parsed = self.reject_duplicate(parsed);
-        let parsed = self.check_loss(parsed)?;
+        let repetition = self.check_repetition(&parsed);
+        let parsed = self.reject_duplicate(parsed, repetition);
+        let parsed = self.check_losses(parsed, repetition)?;
 
         if let ParsedLine::Item { key, .. } | ParsedLine::Expired { key } = &parsed {
             if self.pending.is_full(key, record.raw.len()) {
@@ -117,6 +108,12 @@ impl Batcher {
         self.check_collection_has_no_gap(&parsed)?;
 
         match parsed {
+            ParsedLine::Item { key, .. } | ParsedLine::Expired { key }
+                if repetition == Repetition::Same =>
+            {
+                self.losses.add(SAME_ROW, &key);
+                self.pending.mention_key(key);
+            }
             ParsedLine::Item { key, json, note, .. } => self.push_item(key, json, note),
             ParsedLine::Expired { key } => self.push_expired(key),
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
@@ -129,6 +126,7 @@ impl Batcher {
                 // Store everything before the invalid line, so that the import can resume from it.
                 self.flush()?;
                 let location = self.location();
+                let reason = on_one_line(&reason);
                 anyhow::bail!(
                     "{location}: {reason}; fix it, or skip invalid entries with --skip-invalid"
                 );
@@ -138,6 +136,7 @@ impl Batcher {
             | ParsedLine::InvalidAppend(reason)
             | ParsedLine::Unsupported(reason) => {
                 self.totals.skipped += 1;
+                let reason = on_one_line(&reason);
                 self.send(ReaderMessage::Invalid { location: self.location(), reason })?;
             }
         }
@@ -148,8 +147,13 @@ impl Batcher {
     }
 
     /// Makes an item invalid if the pending batch has its key and it may not replace that entry.
-    fn reject_duplicate<'a>(&self, parsed: ParsedLine<'a>) -> ParsedLine<'a> {
+    fn reject_duplicate<'a>(
+        &self,
+        parsed: ParsedLine<'a>,
+        repetition: Repetition,
+    ) -> ParsedLine<'a> {
         if let ParsedLine::Item { key, .. } = &parsed
+            && repetition != Repetition::Same
             && !self.settings.last_duplicate_wins
             && self.pending.keys.contains_key(key)
         {
@@ -160,34 +164,53 @@ impl Batcher {
         parsed
     }
 
-    /// Stops the import at a line that would lose data, unless `--skip-invalid` accepts that.
-    fn check_loss<'a>(&mut self, parsed: ParsedLine<'a>) -> anyhow::Result<ParsedLine<'a>> {
-        let (key, overwrites, item_loss) = match &parsed {
-            ParsedLine::Item { key, data_loss, .. } => {
-                (key, self.settings.last_duplicate_wins, *data_loss)
-            }
-            ParsedLine::Expired { key } => (key, false, None),
+    /// Records the key of a line, and compares the line with the earlier ones.
+    fn check_repetition(&mut self, parsed: &ParsedLine<'_>) -> Repetition {
+        let line = self.next_line();
+        let Some(earlier_keys) = &mut self.earlier_keys else { return Repetition::None };
+
+        match parsed {
+            ParsedLine::Item { key, json, .. } => earlier_keys.record(key, Contents::of_item(json)),
+            ParsedLine::Expired { key } => earlier_keys.record(key, Contents::EXPIRED),
             ParsedLine::Append(request)
                 if request.options.replace
                     && self.collections.is_first_line(request, self.batch_start) =>
             {
-                (&request.key, !request.has_expired, None)
+                earlier_keys.record(&request.key, Contents::of_collection(line))
             }
+            _ => Repetition::None,
+        }
+    }
+
+    /// Refuses a line that would lose data, unless the user has accepted each of its losses.
+    fn check_losses<'a>(
+        &mut self,
+        parsed: ParsedLine<'a>,
+        repetition: Repetition,
+    ) -> anyhow::Result<ParsedLine<'a>> {
+        let (key, overwrites, losses) = match &parsed {
+            ParsedLine::Item { key, losses, .. } => {
+                (key, self.settings.last_duplicate_wins, losses.as_slice())
+            }
+            ParsedLine::Expired { key } => (key, false, &[][..]),
+            ParsedLine::Append(request) => (&request.key, !request.has_expired, &[][..]),
             _ => return Ok(parsed),
         };
 
-        for loss in [self.check_repetition(key, overwrites), item_loss].into_iter().flatten() {
-            if self.skips_invalid() {
-                self.losses.add(loss.warning, key);
+        let repeated = if overwrites { &DataLoss::KeyReplaced } else { &DataLoss::KeyRepeated };
+        let repeated = (repetition == Repetition::Different).then_some(repeated);
+        for loss in repeated.into_iter().chain(losses) {
+            if self.accepts(loss.kind()) {
+                self.losses.add(loss.warning(), key);
                 continue;
             }
 
-            let key = display_key(key.as_bytes());
-            let reason = format!("the entry {key} {}, use --skip-invalid", loss.refusal);
-            if self.stops_on_invalid() {
+            let reason = loss.refusal(key.as_bytes());
+            if self.settings.stops_at_loss {
                 self.flush()?;
                 anyhow::bail!("{}: {reason}", self.location());
             }
+            self.totals.refused += 1;
             return Ok(ParsedLine::Unsupported(reason));
         }
         Ok(parsed)
@@ -205,8 +228,9 @@ impl Batcher {
             Err(CollectionGap::PreviousLine) => "it continues a collection after an invalid line",
         };
         anyhow::bail!(
-            "{}: {reason}; fix the input, because the lines of a collection cannot be skipped",
-            self.location()
+            "{}: {}; fix the input, because the lines of a collection cannot be skipped",
+            self.location(),
+            on_one_line(reason)
         )
     }
 
@@ -217,8 +241,15 @@ impl Batcher {
 
         let document =
             if self.settings.detects_documents { convert_to_document(json) } else { None };
+        self.count_if_cached(&key);
         self.pending.add_item(key, document.as_deref().unwrap_or(json), self.next_line());
         self.totals.entries += 1;
+    }
+
+    fn count_if_cached(&mut self, key: &Key) {
+        if self.settings.cache.as_ref().is_some_and(|cache| cache.covers(key.as_str())) {
+            self.totals.cached += 1;
+        }
     }
 
     fn push_expired(&mut self, key: Key) {
@@ -232,11 +263,16 @@ impl Batcher {
         let is_first_line = self.collections.is_first_line(&request, self.batch_start);
         self.flush()?;
 
+        let entries_before = self.totals.entries;
         if is_first_line {
             self.collections.count_first_line(&request, &mut self.totals);
         } else {
             self.collections.count_later_line(&request, &mut self.totals);
         }
+        if self.totals.entries > entries_before {
+            self.count_if_cached(&request.key);
+        }
+
         if request.is_deletion()
             && let Some(earlier_keys) = &mut self.earlier_keys
         {
@@ -266,14 +302,6 @@ impl Batcher {
     /// replacing it would affect the programs that use the other keys.
     pub(super) fn leave_out_library(&self, code: &str) -> anyhow::Result<()> {
         self.note(format!("{} was left out because of --prefix or --match", describe_library(code)))
-    }
-
-    /// Records a key, and returns the loss if the key has occurred before.
-    fn check_repetition(&mut self, key: &Key, overwrites: bool) -> Option<&'static DataLoss> {
-        if !self.earlier_keys.as_mut()?.is_repeated(key) {
-            return None;
-        }
-        Some(if overwrites { &KEY_REPLACED } else { &KEY_REPEATED })
     }
 
     /// Marks the current collection as complete, so that an invalid item after it can be skipped.
@@ -339,8 +367,11 @@ impl Batcher {
             return Ok(());
         }
 
-        let reason = format!("{} {}", kvstore_text::entries(count), KEY_REPEATED.warning);
-        self.report_missing(count, reason)
+        let entries = kvstore_text::entries(count);
+        self.report_loss(
+            Loss::RepeatedKeys,
+            format!("{entries} {}", DataLoss::KeyRepeated.warning()),
+        )
     }
 
     fn send(&self, message: ReaderMessage) -> anyhow::Result<()> {
@@ -365,7 +396,7 @@ impl Batcher {
 
     /// Returns a batcher that stores and reports nothing.
     pub(super) fn discarding(&self) -> Self {
-        let settings = BatcherSettings { prefix: KeyPrefix::default(), ..self.settings };
+        let settings = BatcherSettings { prefix: KeyPrefix::default(), ..self.settings.clone() };
         Self::new(self.sender.to_discarding(), settings, Box::new(|| 0))
     }
 
@@ -404,6 +435,26 @@ impl Batcher {
         self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
     }
 
+    /// Reports a loss that concerns the whole source, and fails unless the user has accepted it.
+    pub(super) fn report_loss(&mut self, loss: Loss, reason: String) -> anyhow::Result<()> {
+        if self.accepts(loss) {
+            return self.note(format!("the input: {reason}"));
+        }
+
+        let reason = format!("{reason}; to continue anyway, {}", loss.advice());
+        anyhow::ensure!(!self.settings.stops_at_loss, "the input: {reason}");
+        self.totals.refused += 1;
+        self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
+    }
+
+    pub(super) fn accepts(&self, loss: Loss) -> bool {
+        self.settings.accepted_losses.contains(&loss)
+    }
+
+    pub(super) fn stops_at(&self, loss: Loss) -> bool {
+        self.settings.stops_at_loss && !self.accepts(loss)
+    }
+
     /// Records an additional note about the next entry.
     pub(super) fn note_entry(&mut self, kind: &'static str, key: &Key) {
         let mut key = key.clone();
@@ -420,11 +471,6 @@ impl Batcher {
 
     pub(super) fn stops_on_invalid(&self) -> bool {
         self.settings.on_invalid == OnInvalid::Stop
-    }
-
-    /// Returns whether `--skip-invalid` is set.
-    pub(super) fn skips_invalid(&self) -> bool {
-        self.settings.on_invalid == OnInvalid::Skip
     }
 
     /// Adds input bytes to the hash of the pending batch and advances the offset, without adding an

@@ -82,6 +82,11 @@ impl PendingBatch {
         self.record_key(key, None);
     }
 
+    /// Adds the key of a line that changes nothing, because it equals an earlier line.
+    pub(super) fn mention_key(&mut self, key: Key) {
+        self.keys.entry(key).or_default();
+    }
+
     fn record_key(&mut self, key: Key, item_index: Option<usize>) {
         let earlier_item = self.keys.insert(key, item_index).flatten();
         if let Some(earlier_item) = earlier_item {

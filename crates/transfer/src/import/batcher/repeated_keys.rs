@@ -7,19 +7,54 @@ use std::{
     io::{self, BufReader, BufWriter, Read, Seek, Write},
 };
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use kvstore_types::Key;
 
 use crate::limits::IMPORT_KEYS_COMPARED_MAX;
 
+/// A hash of all that a line stores under its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Contents(u64);
+
+impl Contents {
+    pub(super) const EXPIRED: Self = Self(0);
+
+    pub(super) fn of_item(json: &[u8]) -> Self {
+        Self(hash_bytes(json))
+    }
+
+    /// The first line of a collection does not show its contents, so it equals no other line.
+    pub(super) const fn of_collection(line: u64) -> Self {
+        Self(line)
+    }
+}
+
+/// How a line relates to the latest earlier line with its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repetition {
+    None,
+    Same,
+    Different,
+}
+
+impl Repetition {
+    fn between(earlier: Option<Contents>, later: Contents) -> Self {
+        match earlier {
+            None => Self::None,
+            Some(earlier) if earlier == later => Self::Same,
+            Some(_) => Self::Different,
+        }
+    }
+}
+
 /// Remembers the hashes of the first keys of an input, and the previous key. The hashes of later
 /// keys go to a temporary file, which is searched at the end.
 pub(super) struct RepeatedKeys {
-    hashes: HashSet<u64>,
+    hashes: HashMap<u64, Contents>,
     hashes_max: usize,
     /// The hashes of the keys that may occur again.
     deleted: HashSet<u64>,
-    previous: Option<Key>,
+    previous: Option<(Key, Contents)>,
     /// Whether the keys have been in ascending order, in which case all repetitions are adjacent.
     is_sorted: bool,
     /// The number of hashes in `file`.
@@ -31,7 +66,7 @@ pub(super) struct RepeatedKeys {
 impl Default for RepeatedKeys {
     fn default() -> Self {
         Self {
-            hashes: HashSet::default(),
+            hashes: HashMap::default(),
             hashes_max: IMPORT_KEYS_COMPARED_MAX,
             deleted: HashSet::default(),
             previous: None,
@@ -43,28 +78,29 @@ impl Default for RepeatedKeys {
 }
 
 impl RepeatedKeys {
-    /// Records a key and returns whether it has occurred before.
-    pub(super) fn is_repeated(&mut self, key: &Key) -> bool {
-        if !self.deleted.is_empty() && self.deleted.remove(&hash(key)) {
-            return false;
-        }
+    /// Records a line, and compares it with the earlier ones.
+    pub(super) fn record(&mut self, key: &Key, contents: Contents) -> Repetition {
+        let key_hash = hash(key);
+        let was_deleted = !self.deleted.is_empty() && self.deleted.remove(&key_hash);
 
-        let previous = self.previous.replace(key.clone());
-        let order = previous.map(|previous| previous.cmp(key));
-        if order == Some(Ordering::Greater) {
-            self.is_sorted = false;
+        let mut earlier = None;
+        if let Some((previous, its_contents)) = self.previous.replace((key.clone(), contents)) {
+            match previous.cmp(key) {
+                Ordering::Less => {}
+                Ordering::Equal => earlier = Some(its_contents),
+                Ordering::Greater => self.is_sorted = false,
+            }
         }
 
         if self.hashes.len() < self.hashes_max {
-            let is_new = self.hashes.insert(hash(key));
-            return !is_new;
+            earlier = self.hashes.insert(key_hash, contents);
+        } else if let Some(remembered) = self.hashes.get_mut(&key_hash) {
+            earlier = Some(std::mem::replace(remembered, contents));
+        } else if earlier.is_none() && !was_deleted {
+            self.spill(key_hash, contents);
         }
 
-        let is_repeated = order == Some(Ordering::Equal) || self.hashes.contains(&hash(key));
-        if !is_repeated {
-            self.spill(hash(key));
-        }
-        is_repeated
+        if was_deleted { Repetition::None } else { Repetition::between(earlier, contents) }
     }
 
     /// Records that the input has deleted a key, so that its next occurrence loses nothing.
@@ -74,7 +110,7 @@ impl RepeatedKeys {
         }
     }
 
-    /// Returns the number of repetitions that [`Self::is_repeated`] has not reported.
+    /// Returns the number of different repetitions that [`Self::record`] has not reported.
     pub(super) fn count_unnoticed(mut self) -> io::Result<u64> {
         let Some(file) = self.file else { return Ok(0) };
         if self.is_sorted {
@@ -90,10 +126,14 @@ impl RepeatedKeys {
             file.rewind()?;
 
             for _ in 0..self.spilled {
-                let mut bytes = [0; size_of::<u64>()];
-                file.read_exact(&mut bytes)?;
-                let hash = u64::from_le_bytes(bytes);
-                if hash % passes == pass && !self.hashes.insert(hash) {
+                let key_hash = read_hash(&mut file)?;
+                let contents = Contents(read_hash(&mut file)?);
+                if key_hash % passes != pass {
+                    continue;
+                }
+
+                let earlier = self.hashes.insert(key_hash, contents);
+                if Repetition::between(earlier, contents) == Repetition::Different {
                     repetitions += 1;
                 }
             }
@@ -101,11 +141,12 @@ impl RepeatedKeys {
         Ok(repetitions)
     }
 
-    fn spill(&mut self, hash: u64) {
+    fn spill(&mut self, key_hash: u64, Contents(contents): Contents) {
         self.spilled += 1;
         let file = self.file.get_or_insert_with(|| tempfile::tempfile().map(BufWriter::new));
         if let Ok(writer) = file
-            && let Err(error) = writer.write_all(&hash.to_le_bytes())
+            && let Err(error) =
+                writer.write_all([key_hash, contents].map(u64::to_le_bytes).as_flattened())
         {
             *file = Err(error);
         }
@@ -113,7 +154,17 @@ impl RepeatedKeys {
 }
 
 pub(super) fn hash(key: &Key) -> u64 {
-    foldhash::quality::FixedState::with_seed(0).hash_one(key.as_bytes())
+    hash_bytes(key.as_bytes())
+}
+
+fn hash_bytes(bytes: &[u8]) -> u64 {
+    foldhash::quality::FixedState::with_seed(0).hash_one(bytes)
+}
+
+fn read_hash(file: &mut impl Read) -> io::Result<u64> {
+    let mut bytes = [0; size_of::<u64>()];
+    file.read_exact(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 #[cfg(test)]
@@ -130,14 +181,25 @@ mod tests {
             ("zyxwvutsrq", "", 0),
             ("zyxwvutxwvutx", "", 6),
         ] {
-            let mut seen = RepeatedKeys { hashes_max: 2, ..RepeatedKeys::default() };
-            let found: String = keys
-                .chars()
-                .filter(|key| seen.is_repeated(&Key::new(&key.to_string()).expect("a key")))
-                .collect();
-            assert_eq!(seen.hashes.len(), 2);
-            let count = seen.count_unnoticed().expect("a temporary file");
-            assert_eq!((&*found, count), (repeated, unnoticed), "{keys}");
+            for (is_same, wanted) in [(false, Repetition::Different), (true, Repetition::Same)] {
+                let mut seen = RepeatedKeys { hashes_max: 2, ..RepeatedKeys::default() };
+                let mut found = String::new();
+                for (name, line) in keys.chars().zip(1..) {
+                    let key = Key::new(&name.to_string()).expect("a key");
+                    match seen.record(&key, Contents(if is_same { 1 } else { line })) {
+                        Repetition::None => {}
+                        repetition => {
+                            assert_eq!(repetition, wanted, "{keys}");
+                            found.push(name);
+                        }
+                    }
+                }
+
+                assert_eq!(seen.hashes.len(), 2);
+                let count = seen.count_unnoticed().expect("a temporary file");
+                let unnoticed = if is_same { 0 } else { unnoticed };
+                assert_eq!((&*found, count), (repeated, unnoticed), "{keys}");
+            }
         }
     }
 }

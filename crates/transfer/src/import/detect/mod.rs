@@ -49,9 +49,10 @@ pub(super) fn detect_format(
         }
         Some(ImportFormat::Ndjson) => rows_or_items(args),
         None if first_byte == Some(b'[') && !starts_with_ini_section(input)? => rows_or_items(args),
-        Some(ImportFormat::Csv | ImportFormat::Postgres | ImportFormat::Mysql) | None => {
-            input.look_ahead(|reader| detect_from_text(reader, format, args))?
-        }
+        Some(
+            ImportFormat::Csv | ImportFormat::Postgres | ImportFormat::Mysql | ImportFormat::Tsv,
+        )
+        | None => input.look_ahead(|reader| detect_from_text(reader, format, args))?,
     };
 
     check_options_apply(&detected, args)?;
@@ -67,9 +68,11 @@ fn format_from_options(format: Option<ImportFormat>, args: &RowOptions) -> Optio
         ImportFormat::Etcd => Some(DetectedFormat::Etcd),
         ImportFormat::Consul => Some(DetectedFormat::Consul),
         ImportFormat::Ndjson => Some(DetectedFormat::Lines),
-        ImportFormat::Map | ImportFormat::Csv | ImportFormat::Postgres | ImportFormat::Mysql => {
-            None
-        }
+        ImportFormat::Map
+        | ImportFormat::Csv
+        | ImportFormat::Postgres
+        | ImportFormat::Mysql
+        | ImportFormat::Tsv => None,
     }
 }
 

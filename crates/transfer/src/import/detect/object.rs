@@ -98,7 +98,10 @@ fn detect_from_only_object(outline: &ObjectOutline, file: &Path) -> anyhow::Resu
     } else if has_ndjson_extension && !outline.spans_lines {
         "a single row".to_owned()
     } else {
-        return Ok(DetectedFormat::Map { warning: outline.shape.warning(outline.rows_field()) });
+        return match outline.shape.ambiguity(outline.rows_field()) {
+            Some(message) => Err(anyhow!(message)),
+            None => Ok(DetectedFormat::Map),
+        };
     };
 
     Err(anyhow!(
@@ -114,5 +117,5 @@ pub(super) fn validate_map(reader: &mut dyn BufRead) -> anyhow::Result<DetectedF
         .read(&mut json, None)
         .and_then(|()| json.end())
         .context("the input is not a single JSON object of keys and values")?;
-    Ok(DetectedFormat::Map { warning: None })
+    Ok(DetectedFormat::Map)
 }

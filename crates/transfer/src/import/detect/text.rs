@@ -42,10 +42,11 @@ pub(super) fn detect_from_text(
     let syntax = match format {
         Some(ImportFormat::Postgres) => TableSyntax::Postgres,
         Some(ImportFormat::Mysql) => TableSyntax::Mysql,
+        Some(ImportFormat::Tsv) => TableSyntax::Literal,
         Some(ImportFormat::Csv) => TableSyntax::Csv,
         _ => TableSyntax::AssumedCsv,
     };
-    if matches!(syntax, TableSyntax::Postgres | TableSyntax::Mysql) {
+    if syntax.is_from_database() {
         let header = CsvHeader::of_database(&beginning, key, delimiter.unwrap_or(b'\t'), syntax);
         return header.map(DetectedFormat::Csv).context(NO_DATABASE_HEADER);
     }

@@ -84,7 +84,7 @@ impl MapShape {
     }
 
     pub(super) fn record_value(&mut self, json: &str) {
-        // One value that is neither a wrapper nor null rules out the warning about wrappers, so
+        // One value that is neither a wrapper nor null rules out the message about wrappers, so
         // later values need not be parsed.
         let earlier_fields = self.fields - 1;
         if self.wrappers + self.nulls != earlier_fields {
@@ -98,8 +98,8 @@ impl MapShape {
         }
     }
 
-    /// Returns a warning if the map resembles something else. `rows_field` is its array of objects.
-    pub(super) fn warning(&self, rows_field: Option<&str>) -> Option<String> {
+    /// Returns a message if the map resembles something else. `rows_field` is its array of objects.
+    pub(super) fn ambiguity(&self, rows_field: Option<&str>) -> Option<String> {
         let all_values_are_wrapped = self.wrappers > 0 && self.wrappers + self.nulls == self.fields;
 
         let problem = if self.fields == 1

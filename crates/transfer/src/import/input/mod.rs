@@ -105,6 +105,11 @@ impl ImportInput {
         })
     }
 
+    /// Opens a regular file a second time.
+    pub(super) fn reopen(&self) -> anyhow::Result<Self> {
+        Self::open_file(self.path.as_deref().context("the input is not a file")?, self.encoding)
+    }
+
     /// Lets `inspect` read from the start of the input and then rewinds. Must be called before
     /// anything else is read.
     pub(super) fn look_ahead<T>(

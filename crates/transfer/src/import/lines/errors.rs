@@ -19,8 +19,8 @@ pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> Str
     } else if str::from_utf8(text).is_err() {
         NOT_UTF_8.into()
     } else if resembles_consul(text) {
-        "it resembles an entry from Consul, but has an unknown or invalid field; use \
-         --format consul to ignore unknown fields"
+        "it resembles an entry from Consul, but has an unknown or invalid field; if the \
+         file is from Consul, use --format consul"
             .into()
     } else if let Some(name) = capitalized_field(text) {
         format!(

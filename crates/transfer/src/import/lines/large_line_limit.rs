@@ -73,8 +73,8 @@ impl LargeLineLimit {
             return None;
         }
 
-        let bytes = large_value_bytes(line)?;
         let limit = self.value_bytes_max();
+        let bytes = large_value_bytes(line, limit)?;
         (bytes > limit).then(|| {
             format!(
                 "the value has {bytes} bytes, which is too much for the server's limit of {limit} \

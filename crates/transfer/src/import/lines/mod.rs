@@ -19,17 +19,11 @@ use self::{
 };
 use super::{
     batcher::Batcher,
+    loss::DataLoss,
     other_stores::ConsulItem,
-    record::{ParsedLine, SourceRecord, data_loss::DataLoss},
+    record::{ParsedLine, SourceRecord},
 };
 
-/// An ordinary item in an input that starts with a Consul entry. The item may be a Consul entry
-/// that lacks `flags`, in which case its value is still encoded as base64.
-const NOT_CONSUL: DataLoss = DataLoss {
-    refusal: "does not have the Consul format of the first entry; to decode its value as base64, \
-              use --format consul, and to store the value unchanged",
-    warning: "did not have the Consul format of the first entry, so the value was not decoded",
-};
 const TRUNCATED_ARRAY: &str = "the input ends inside the array and may be truncated";
 
 /// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
@@ -74,7 +68,7 @@ pub(super) fn read(
         };
 
         if matches!(parsed, ParsedLine::Item { .. }) {
-            parsed = parsed.or_loss(consul_check.check_item(splitter.text()));
+            parsed = parsed.with_losses(consul_check.check_item(splitter.text()));
         }
         batcher.push(SourceRecord { raw: splitter.raw(), parsed })?;
     }
@@ -103,9 +97,9 @@ struct ConsulCheck {
 }
 
 impl ConsulCheck {
-    fn check_item(&mut self, text: &[u8]) -> Option<&'static DataLoss> {
+    fn check_item(&mut self, text: &[u8]) -> Option<DataLoss> {
         let expects_consul = *self.starts_with_consul.get_or_insert_with(|| is_consul(text));
-        (expects_consul && !is_consul(text)).then_some(&NOT_CONSUL)
+        (expects_consul && !is_consul(text)).then_some(DataLoss::NotConsul)
     }
 }
 

@@ -6,12 +6,13 @@
 //!    become an append, so that the server stores its fields in pages again.
 //! 2. An append line, which adds elements to a collection.
 //! 3. A library of Redis functions.
-//! 4. An item of another program, which is translated to a kvstore item.
+//! 4. An item of another program, which is translated to a kvstore item. This form takes precedence
+//!    over the first if it explains the fields that kvstore does not know.
 //!
 //! The parse mode is `Lines::Entries` if the import restores metadata. Otherwise, it is
 //! `Lines::Puts` with the current time, which determines whether an entry has expired.
 
-use std::{fmt::Display, sync::LazyLock};
+use std::sync::LazyLock;
 
 use kvstore_client::{ImportLine, Lines};
 use kvstore_storage::{Clock, SystemClock};
@@ -23,8 +24,9 @@ use serde_json::value::RawValue;
 use super::{errors::explain_unknown_line, paged_hash::parse_paged_hash};
 use crate::{
     import::{
-        batcher::losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
+        batcher::losses::TTL_CLAMPED,
         input::UTF_8_BOM,
+        loss::DataLoss,
         other_stores::{TranslateError, TranslatedItem, translate},
         record::{
             ParsedLine,
@@ -53,13 +55,26 @@ pub(crate) fn parse_line<'a>(
         Ok(item) => item,
         Err(_) if is_append_line(text) => return parse_append(text, parse_mode),
         Err(_) if is_library_line(text) => return parse_library(text),
-        Err(error) => return parse_foreign_line(text, &error, parse_mode, json),
+        Err(error) => {
+            return match translate_line(text) {
+                Some(translated) => parse_translated(translated, parse_mode, json),
+                None => ParsedLine::Invalid(explain_unknown_line(text, &error)),
+            };
+        }
     };
+
+    if item.unknown_field.is_some()
+        && !item.is_exported
+        && let Some(translated) = translate_line(text)
+    {
+        return parse_translated(translated, parse_mode, json);
+    }
     if item.has_expired {
         return ParsedLine::Expired { key: item.key };
     }
 
     if let Lines::Puts(now) = parse_mode
+        && item.unknown_field.is_none()
         && let Some(request) = parse_paged_hash(text, now)
     {
         return ParsedLine::Append(Box::new(request));
@@ -70,10 +85,9 @@ pub(crate) fn parse_line<'a>(
         return ParsedLine::Invalid(reason);
     }
 
-    // Unknown fields come from a newer version of kvstore.
-    let data_loss = item.has_later_members.then_some(&UNKNOWN_FIELDS);
+    let losses = Vec::from_iter(item.unknown_field.map(DataLoss::UnknownField));
     let note = item.expires_earlier.then_some(TTL_CLAMPED);
-    ParsedLine::Item { key: item.key, json, data_loss, note }
+    ParsedLine::Item { key: item.key, json, losses, note }
 }
 
 /// Parses a line that appends to a collection.
@@ -104,23 +118,18 @@ fn parse_library(text: &[u8]) -> ParsedLine<'static> {
     }
 }
 
-/// Parses a line as an item of another program. `item_error` is the reason why the line is not a
-/// kvstore item.
-fn parse_foreign_line<'a>(
-    text: &[u8],
-    item_error: &dyn Display,
+fn translate_line(text: &[u8]) -> Option<Result<TranslatedItem, TranslateError>> {
+    translate(str::from_utf8(text).ok()?)
+}
+
+/// Parses the translation of another program's item.
+fn parse_translated<'a>(
+    translated: Result<TranslatedItem, TranslateError>,
     parse_mode: Lines,
     json: &'a mut Vec<u8>,
 ) -> ParsedLine<'a> {
-    let translated = match str::from_utf8(text) {
-        Ok(text) => translate(text),
-        Err(_) => Err(TranslateError::UnknownFormat),
-    };
-    let TranslatedItem { item, data_loss } = match translated {
+    let TranslatedItem { item, losses } = match translated {
         Ok(translated) => translated,
-        Err(TranslateError::UnknownFormat) => {
-            return ParsedLine::Invalid(explain_unknown_line(text, item_error));
-        }
         Err(TranslateError::Unsupported(reason)) => return ParsedLine::Unsupported(reason),
         Err(TranslateError::Invalid(reason)) => return ParsedLine::Invalid(reason),
     };
@@ -130,7 +139,7 @@ fn parse_foreign_line<'a>(
         Ok(item) => {
             item.write_to(json);
             let note = item.expires_earlier.then_some(TTL_CLAMPED);
-            ParsedLine::Item { key: item.key, json, data_loss, note }
+            ParsedLine::Item { key: item.key, json, losses, note }
         }
         Err(error) => ParsedLine::Invalid(error.to_string()),
     }

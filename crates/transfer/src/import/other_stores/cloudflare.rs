@@ -4,12 +4,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, value::RawValue};
 
 use super::translated::{TranslateError, TranslatedItem};
-use crate::import::record::data_loss::DataLoss;
-
-const METADATA: DataLoss = DataLoss {
-    refusal: "has metadata, which kvstore cannot keep; to store only its value",
-    warning: "had metadata, which was dropped",
-};
+use crate::import::loss::DataLoss;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,7 +39,7 @@ impl CloudflareItem<'_> {
         }
 
         let has_metadata = self.metadata.is_some_and(|metadata| metadata.get() != "null");
-        let data_loss = has_metadata.then_some(&METADATA);
-        Ok(TranslatedItem { item: Value::Object(item).to_string(), data_loss })
+        let losses = Vec::from_iter(has_metadata.then_some(DataLoss::CloudflareMetadata));
+        Ok(TranslatedItem { item: Value::Object(item).to_string(), losses })
     }
 }

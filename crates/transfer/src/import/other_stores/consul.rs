@@ -6,20 +6,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use super::translated::TranslatedItem;
-use crate::import::record::data_loss::DataLoss;
-
-const SCOPE: DataLoss = DataLoss {
-    refusal: "has a namespace or partition, which kvstore cannot keep; to store only its value",
-    warning: "had a namespace or partition, which was dropped",
-};
-const FLAGS: DataLoss = DataLoss {
-    refusal: "has flags, which kvstore cannot keep; to store only its value",
-    warning: "had flags, which were dropped",
-};
-const SESSION_LOCK: DataLoss = DataLoss {
-    refusal: "has a session lock, which kvstore cannot keep; to store only its value",
-    warning: "had a session lock, which was dropped",
-};
+use crate::import::loss::DataLoss;
 
 /// The fields of a Consul entry that an import ignores.
 const CONSUL_INDEX_FIELDS: [&str; 3] = ["LockIndex", "CreateIndex", "ModifyIndex"];
@@ -49,13 +36,15 @@ impl ConsulItem {
     /// Parses an entry that has flags and no fields that Consul does not write.
     pub(crate) fn recognize(text: &str) -> Option<Self> {
         let entry: Self = serde_json::from_str(text).ok()?;
-        let has_only_known_fields =
-            entry.others.keys().all(|name| CONSUL_INDEX_FIELDS.contains(&name.as_str()));
-        (entry.flags.is_some() && has_only_known_fields).then_some(entry)
+        (entry.flags.is_some() && entry.unknown_field().is_none()).then_some(entry)
+    }
+
+    fn unknown_field(&self) -> Option<&String> {
+        self.others.keys().find(|name| !CONSUL_INDEX_FIELDS.contains(&name.as_str()))
     }
 
     /// Describes any data of this entry that an import cannot preserve.
-    pub(crate) fn data_loss(&self) -> Option<&'static DataLoss> {
+    pub(crate) fn losses(&self) -> Vec<DataLoss> {
         let is_non_default_scope = [&self.namespace, &self.partition]
             .into_iter()
             .flatten()
@@ -63,20 +52,18 @@ impl ConsulItem {
         let has_flags = self.flags.is_some_and(|flags| flags != 0);
         let is_locked = self.session.as_ref().is_some_and(|session| !session.is_empty());
 
-        if is_non_default_scope {
-            Some(&SCOPE)
-        } else if has_flags {
-            Some(&FLAGS)
-        } else if is_locked {
-            Some(&SESSION_LOCK)
-        } else {
-            None
-        }
+        let losses = [
+            is_non_default_scope.then_some(DataLoss::ConsulScope),
+            has_flags.then_some(DataLoss::ConsulFlags),
+            is_locked.then_some(DataLoss::ConsulSession),
+            self.unknown_field().cloned().map(DataLoss::UnknownField),
+        ];
+        losses.into_iter().flatten().collect()
     }
 
     pub(super) fn translate(&self) -> TranslatedItem {
         let value = self.value.as_deref().unwrap_or_default();
         let item = json!({ "key": self.key, "value": value, "encoding": "base64" });
-        TranslatedItem { item: item.to_string(), data_loss: self.data_loss() }
+        TranslatedItem { item: item.to_string(), losses: self.losses() }
     }
 }

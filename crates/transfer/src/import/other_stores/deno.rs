@@ -58,7 +58,7 @@ impl DenoItem<'_> {
             "undefined" => return Err(unsupported_type("undefined")),
             _ => format!("{{\"key\":{key},\"value\":{}}}", self.value.document(TOP_LEVEL)?),
         };
-        Ok(TranslatedItem { item, data_loss: None })
+        Ok(TranslatedItem { item, losses: Vec::new() })
     }
 }
 

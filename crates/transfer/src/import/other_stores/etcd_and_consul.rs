@@ -10,7 +10,8 @@ use crate::{
     import::{
         batcher::Batcher,
         json_reader::JsonReader,
-        record::{ParsedLine, SourceRecord, data_loss::DataLoss},
+        loss::{DataLoss, Loss},
+        record::{ParsedLine, SourceRecord},
     },
     limits::IMPORT_BATCH_ITEMS_MAX,
 };
@@ -18,10 +19,6 @@ use crate::{
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
 const NOT_CONSUL: &str =
     "the input is not the JSON output of `consul kv export` or of Consul's `?recurse`";
-const LEASE: DataLoss = DataLoss {
-    refusal: "has a lease, whose expiry time etcdctl does not export; to store it permanently",
-    warning: "had a lease, which was dropped because etcdctl does not export its expiry time",
-};
 
 #[derive(Deserialize)]
 #[serde(expecting = "an entry with a key and a value")]
@@ -67,8 +64,8 @@ pub(crate) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
     let EtcdTally { entries, has_values } = tally;
     if count > entries {
         let found = kvstore_text::entries(entries);
-        batcher.report_missing(
-            count - entries,
+        batcher.report_loss(
+            Loss::UnseenKeys,
             format!(
                 "it contains {found} but reports a count of {count}; export again without --limit \
                  and --count-only"
@@ -76,7 +73,7 @@ pub(crate) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
         )?;
     }
     if entries > 0 && !has_values {
-        handle_missing_values(batcher, entries)?;
+        report_missing_values(batcher, entries)?;
     }
     Ok(())
 }
@@ -94,34 +91,25 @@ fn read_etcd_entries(
         tally.entries += 1;
         tally.has_values |= value.is_some();
 
-        let data_loss = (lease != 0).then_some(&LEASE);
-        push_entry(decode_base64("key", &key), value.as_deref(), data_loss, batcher)?;
+        let losses = Vec::from_iter((lease != 0).then_some(DataLoss::EtcdLease));
+        push_entry(decode_base64("key", &key), value.as_deref(), losses, batcher)?;
 
         // Check for missing values now, because the first batch is full and is about to be sent.
-        // With `--skip-invalid`, they cause only a note, which `read_etcd` prints at the end.
+        // If the import continues despite them, `read_etcd` reports them at the end.
         let is_first_batch_full = tally.entries == IMPORT_BATCH_ITEMS_MAX as u64;
-        if is_first_batch_full && !tally.has_values && !batcher.skips_invalid() {
-            handle_missing_values(batcher, tally.entries)?;
+        if is_first_batch_full && !tally.has_values && batcher.stops_at(Loss::EmptyValues) {
+            report_missing_values(batcher, tally.entries)?;
         }
     }
     Ok(())
 }
 
-/// Handles an export in which no entry has a value. etcd omits empty values, but `--keys-only`
+/// Reports an export in which no entry has a value. etcd omits empty values, but `--keys-only`
 /// omits all values, and importing those as empty would overwrite existing data.
-fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
+fn report_missing_values(batcher: &mut Batcher, entries: u64) -> anyhow::Result<()> {
     let entries = kvstore_text::entries(entries);
-    if !batcher.skips_invalid() {
-        bail!(
-            "the input has {entries} but no values; export again without --keys-only, or use \
-             --skip-invalid to store empty values"
-        );
-    }
-
-    batcher.note(format!(
-        "the input has {entries} but no values, as if exported with --keys-only; storing empty \
-         values because --skip-invalid is set"
-    ))
+    let reason = format!("it has {entries} but no values; export again without --keys-only");
+    batcher.report_loss(Loss::EmptyValues, reason)
 }
 
 /// Passes every entry of a Consul export to the batcher.
@@ -129,8 +117,8 @@ pub(crate) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
     json.open(b'[').context(NOT_CONSUL)?;
     while let Some(element) = json.next_element().context(NOT_CONSUL)? {
         let entry: ConsulItem = parse(element, NOT_CONSUL, batcher)?;
-        let data_loss = entry.data_loss();
-        push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
+        let losses = entry.losses();
+        push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), losses, batcher)?;
     }
     json.end().context(NOT_CONSUL)
 }
@@ -151,7 +139,7 @@ fn parse<'a, E: Deserialize<'a>>(
 fn push_entry(
     key: Result<Vec<u8>, String>,
     value: Option<&str>,
-    data_loss: Option<&'static DataLoss>,
+    losses: Vec<DataLoss>,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let value = decode_base64("value", value.unwrap_or_default());
@@ -161,7 +149,7 @@ fn push_entry(
         (Ok(key), Ok(value)) => encode_item(&key, &value, None, &mut json),
         (Err(reason), _) | (_, Err(reason)) => ParsedLine::Invalid(reason),
     };
-    batcher.push(SourceRecord::from_entry(parsed.or_loss(data_loss)))
+    batcher.push(SourceRecord::from_entry(parsed.with_losses(losses)))
 }
 
 fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {

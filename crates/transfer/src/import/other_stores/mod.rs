@@ -19,25 +19,22 @@ pub(super) use self::{
 };
 use crate::json::RawFields;
 
-/// Translates another program's item to a kvstore item.
-pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
+/// Translates another program's item to a kvstore item. Returns `None` if it resembles none.
+pub(super) fn translate(text: &str) -> Option<Result<TranslatedItem, TranslateError>> {
     if let Ok(item) = serde_json::from_str::<DenoItem<'_>>(text) {
-        return item.translate();
+        return Some(item.translate());
     }
     if let Ok(item) = serde_json::from_str::<RedisDumpItem<'_>>(text) {
-        return item.translate();
+        return Some(item.translate());
     }
     if let Some(item) = ConsulItem::recognize(text) {
-        return Ok(item.translate());
+        return Some(Ok(item.translate()));
     }
     if let Ok(item) = serde_json::from_str::<CloudflareItem<'_>>(text) {
-        return item.translate();
+        return Some(item.translate());
     }
 
-    match invalid_field(text) {
-        Some(reason) => Err(TranslateError::Invalid(reason)),
-        None => Err(TranslateError::UnknownFormat),
-    }
+    invalid_field(text).map(|reason| Err(TranslateError::Invalid(reason)))
 }
 
 /// Explains why an item with the fields of another program does not match that program's format.
@@ -86,20 +83,18 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                translate(text).map(|translated| translated.item),
+                translate(text).expect("a known format").map(|translated| translated.item),
                 Ok(item.to_owned()),
                 "{text}"
             );
         }
         assert!(
             translate(r#"{"key":"a","value":"1","expiration":1,"metadata":{"a":1}}"#)
-                .is_ok_and(|item| item.data_loss.is_some())
+                .expect("a known format")
+                .is_ok_and(|item| !item.losses.is_empty())
         );
         let undefined = r#"{"key":[{"type":"string","value":"a"}],"value":{"type":"undefined"}}"#;
-        assert!(matches!(translate(undefined), Err(TranslateError::Unsupported(_))));
-        assert_eq!(
-            translate(r#"{"key":"a","value":"1","tll":5}"#).err(),
-            Some(TranslateError::UnknownFormat)
-        );
+        assert!(matches!(translate(undefined), Some(Err(TranslateError::Unsupported(_)))));
+        assert!(translate(r#"{"key":"a","value":"1","tll":5}"#).is_none());
     }
 }

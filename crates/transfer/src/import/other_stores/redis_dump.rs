@@ -49,7 +49,7 @@ impl RedisDumpItem<'_> {
             let seconds = (ttl >= 0).then_some(ttl.max(1));
             json!({ "key": key, "value": text, "encoding": encoding, "ttl": seconds })
         };
-        Ok(TranslatedItem { item: item.to_string(), data_loss: None })
+        Ok(TranslatedItem { item: item.to_string(), losses: Vec::new() })
     }
 }
 

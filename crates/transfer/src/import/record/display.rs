@@ -19,3 +19,8 @@ pub(crate) fn describe_library(code: &str) -> String {
     let header: String = header.chars().take(HEADER_CHARS_MAX).collect();
     format!("the function library {header:?}")
 }
+
+/// Escapes the line breaks in a message, which may quote the input, as a parser's errors do.
+pub(crate) fn on_one_line(message: &str) -> String {
+    message.replace('\n', "\\n")
+}

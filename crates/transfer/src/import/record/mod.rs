@@ -1,14 +1,14 @@
 //! One line, array item or CSV row of an import's source, in the form that the batcher accepts.
 
 pub(super) mod append;
-pub(super) mod data_loss;
 pub(super) mod display;
 pub(super) mod field_ttls;
 pub(super) mod value_size;
 
 use kvstore_types::Key;
 
-use self::{append::AppendRequest, data_loss::DataLoss};
+use self::append::AppendRequest;
+use super::loss::DataLoss;
 
 /// Stands in for the input bytes of a record that has none. It advances the offset, because a batch
 /// is only sent if the offset has moved.
@@ -37,7 +37,7 @@ pub(super) enum ParsedLine<'a> {
     Item {
         key: Key,
         json: &'a [u8],
-        data_loss: Option<&'static DataLoss>,
+        losses: Vec<DataLoss>,
         /// Tells the user something about an item that loses nothing.
         note: Option<&'static str>,
     },
@@ -59,13 +59,13 @@ pub(super) enum ParsedLine<'a> {
 
 impl<'a> ParsedLine<'a> {
     pub(super) const fn item(key: Key, json: &'a [u8]) -> Self {
-        Self::Item { key, json, data_loss: None, note: None }
+        Self::Item { key, json, losses: Vec::new(), note: None }
     }
 
-    /// Adds a loss to an item, unless the item already has one.
-    pub(super) fn or_loss(mut self, loss: Option<&'static DataLoss>) -> Self {
-        if let Self::Item { data_loss, .. } = &mut self {
-            *data_loss = data_loss.or(loss);
+    /// Adds losses to an item.
+    pub(super) fn with_losses(mut self, more: impl IntoIterator<Item = DataLoss>) -> Self {
+        if let Self::Item { losses, .. } = &mut self {
+            losses.extend(more);
         }
         self
     }

@@ -1,13 +1,10 @@
 //! Measures the value of an item as the server does, without the escapes of JSON.
 
-use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
-
 use crate::json::RawFields;
 
-/// Returns the decoded size of an item's value, or `None` if the whole item is within the default
-/// limit.
-pub(crate) fn large_value_bytes(item: &[u8]) -> Option<usize> {
-    if item.len() <= VALUE_BYTES_MAX_DEFAULT {
+/// Returns the decoded size of an item's value, or `None` if the whole item is within `limit`.
+pub(crate) fn large_value_bytes(item: &[u8], limit: usize) -> Option<usize> {
+    if item.len() <= limit {
         return None;
     }
 

@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 96;
 /// The expiry times of one collection's members, in Unix milliseconds.
 pub(super) type MemberDeadlines = HashMap<Vec<u8>, i64>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct MemberExpiries {
     /// The collections, by database and name.
     collections: HashMap<(u64, Vec<u8>), MemberDeadlines>,

@@ -47,6 +47,7 @@ use self::{json_dumps::JsonDumpLayout, member_expiries::MemberExpiries, writer::
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.
+#[derive(Clone)]
 pub(super) enum RedisDumpFormat {
     /// The snapshot format of Redis and Valkey.
     Rdb(MemberExpiries),

@@ -7,7 +7,7 @@
 
 use std::mem::take;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{CollectionKind, GroupRecord, Timestamp, Ttl};
 
@@ -24,6 +24,7 @@ use crate::{
     NamedKey,
     import::{
         batcher::Batcher,
+        loss::Loss,
         record::{
             ParsedLine, SourceRecord,
             display::{describe_library, display_key},
@@ -358,11 +359,7 @@ impl RedisVisitor for RedisWriter<'_> {
     }
 
     fn incomplete(&mut self, reason: &str) -> anyhow::Result<()> {
-        ensure!(
-            !self.batcher.stops_on_invalid(),
-            "{reason}; to continue anyway, use --skip-invalid"
-        );
-        self.batcher.report_missing(1, reason.to_owned())
+        self.batcher.report_loss(Loss::UnseenKeys, reason.to_owned())
     }
 }
 

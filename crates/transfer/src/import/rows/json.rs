@@ -8,6 +8,7 @@ use crate::{
 };
 
 /// Describes where the rows are in the input and how to build their keys.
+#[derive(Clone)]
 pub(crate) struct RowSource {
     /// The field that contains the key, as a name or a JSON pointer.
     pub(crate) key: String,

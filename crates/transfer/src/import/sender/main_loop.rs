@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
 use kvstore_client::Client;
+use kvstore_types::Timestamp;
 use tokio::{
     sync::{mpsc::Receiver, oneshot},
     task::JoinSet,
@@ -94,6 +95,7 @@ impl BatchSender {
         on_invalid: OnInvalid,
         state: ImportState,
         file: Option<ResumeFile>,
+        server_time: Timestamp,
         progress: Box<dyn ProgressReporter>,
     ) -> Self {
         let restores_metadata = state.restores_metadata();
@@ -108,7 +110,7 @@ impl BatchSender {
         Self {
             sender: Arc::new(sender),
             collections: state.collections.clone(),
-            stored: StoredPrefix::new(state, file),
+            stored: StoredPrefix::new(state, file, server_time),
             progress,
             tasks: JoinSet::new(),
             in_flight: InFlightBatches::new(restores_metadata),
@@ -176,7 +178,10 @@ impl BatchSender {
     fn start_waiting_batch(&mut self) {
         let window = self.sender.client.write_window();
         match self.take_reader_state() {
-            ReaderState::BatchWaiting(batch) if self.in_flight.can_start(&batch, window) => {
+            ReaderState::BatchWaiting(batch)
+                if self.in_flight.can_start(&batch, window) && self.stored.has_room() =>
+            {
+                self.stored.start_batch();
                 self.in_flight.add(&batch);
                 let sequence = self.next_sequence;
                 self.next_sequence += 1;
@@ -295,7 +300,7 @@ impl BatchSender {
 
     fn finish(&mut self) -> anyhow::Result<ImportOutcome> {
         self.progress.end(self.stored.amount());
-        self.stored.save()?;
+        self.stored.save_last()?;
 
         if self.invalid_count > IMPORT_ERRORS_SHOWN_MAX {
             let more = self.invalid_count - IMPORT_ERRORS_SHOWN_MAX;

@@ -64,7 +64,7 @@ pub(crate) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
     }
 }
 
-fn key_at_line(batch: &ImportBatch, line: u64) -> Option<String> {
+pub(crate) fn key_at_line(batch: &ImportBatch, line: u64) -> Option<String> {
     if let Some(append) = &batch.append {
         return Some(append.key.as_str().to_owned());
     }

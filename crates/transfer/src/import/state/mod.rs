@@ -13,13 +13,17 @@ pub(super) mod skipped_collections;
 use std::{io, path::Path};
 
 use anyhow::{Context, anyhow, ensure};
+use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 use serde::{Deserialize, Serialize};
 
 use self::skipped_collections::SkippedCollections;
 use super::{input::ImportInput, options::ImportOptions};
 use crate::resume_file::ResumeFile;
 
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
+
+/// A resumed import needs this much time to repeat its batches before the server forgets them.
+const RESUME_MARGIN_SECONDS: u64 = 60 * 60;
 
 /// Returns the default state file, which is stored next to the input.
 pub(super) fn default_state_file(input: &Path) -> ResumeFile {
@@ -37,6 +41,10 @@ pub struct ImportTotals {
     pub skipped: u64,
     /// The number of entries that were not stored because they had expired.
     pub expired: u64,
+    /// The number of stored entries that the server may evict, because they are in its cache.
+    pub cached: u64,
+    /// The number of losses that a dry run has found and that the options do not accept.
+    pub refused: u64,
 }
 
 impl ImportTotals {
@@ -67,6 +75,9 @@ pub(super) struct ImportState {
     first_batch: Option<InputRange>,
     /// The last batch up to which everything is stored.
     last_batch: Option<InputRange>,
+    /// If batches after `last_batch` may be stored, the server's time in microseconds before which
+    /// none of them was sent.
+    pub(super) unconfirmed_since: Option<i64>,
     /// For a restore with metadata, the revision from the last response, which the next request
     /// must include.
     pub(super) applied_revision: u64,
@@ -111,6 +122,7 @@ impl ImportState {
             encoding: options.encoding.name().to_owned(),
             first_batch: None,
             last_batch: None,
+            unconfirmed_since: None,
             applied_revision: 0,
             totals: ImportTotals::default(),
             rejected: 0,
@@ -215,6 +227,20 @@ impl ImportState {
             "the interrupted import ran {} --with-metadata; resume it the same way, or start over \
              without --resume",
             if self.with_metadata { "with" } else { "without" }
+        );
+        Ok(())
+    }
+
+    /// Checks that the server still remembers the batches that the import would send again.
+    pub(super) fn check_age(&self, now: Timestamp) -> anyhow::Result<()> {
+        let Some(since) = self.unconfirmed_since else { return Ok(()) };
+
+        let safe_seconds = IDEMPOTENCY_KEPT_SECONDS - RESUME_MARGIN_SECONDS;
+        ensure!(
+            now < Timestamp::from_micros(since).plus_seconds(safe_seconds),
+            "the import was interrupted more than {} hours ago, so the server may have forgotten \
+             its last batches and would store them twice; start over without --resume",
+            safe_seconds / 3600
         );
         Ok(())
     }

@@ -10,10 +10,11 @@ use anyhow::ensure;
 
 use super::{
     column_names::{HeaderCandidate, candidates, cells, line_starts, non_empty, position},
-    database_rows::{split_unescaped, unescape},
+    database_rows::{cell_text, split_cells},
     records::{CsvReader, WhitespaceMode},
 };
 
+#[derive(Clone)]
 pub(crate) struct CsvHeader {
     /// The number of bytes before the header, such as titles and empty lines.
     pub(super) bytes_before: usize,
@@ -39,6 +40,15 @@ pub(crate) enum TableSyntax {
     Postgres,
     /// Like `Postgres`, but the word `NULL` can also stand for a null.
     Mysql,
+    /// Not at all, so every character other than a delimiter or a line break is text.
+    Literal,
+}
+
+impl TableSyntax {
+    /// Returns whether every row is data and every cell is exact, unlike in a spreadsheet.
+    pub(crate) const fn is_from_database(self) -> bool {
+        matches!(self, Self::Postgres | Self::Mysql | Self::Literal)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,8 +105,8 @@ impl CsvHeader {
     ) -> Option<Self> {
         let line = beginning.split(|byte| *byte == b'\n').next()?;
         let mut names = Vec::new();
-        for cell in split_unescaped(line, delimiter) {
-            names.push(unescape(cell, delimiter).ok()?.trim().to_owned());
+        for cell in split_cells(line, delimiter, syntax) {
+            names.push(cell_text(cell, delimiter, syntax).ok()?.trim().to_owned());
         }
 
         let (kind, key) = detect_kind(&names, key)?;
@@ -113,9 +123,8 @@ impl CsvHeader {
         })
     }
 
-    /// Returns whether every row is data and every cell is exact, unlike in a spreadsheet.
     pub(super) const fn is_from_database(&self) -> bool {
-        matches!(self.syntax, TableSyntax::Postgres | TableSyntax::Mysql)
+        self.syntax.is_from_database()
     }
 
     /// Reads past the header. Returns the text above the header, and a reader for the rows below

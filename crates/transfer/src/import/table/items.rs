@@ -13,31 +13,37 @@ use super::{
     header::CsvKind,
     layout::ColumnLayout,
     row::CsvRow,
-    row_checks::{check_cell_count, row_loss, row_warnings},
+    row_checks::{check_cell_count, row_losses, row_warnings},
     value_cell::value_fields,
 };
 use crate::{
-    import::{input::binary::UTF_16_PART, record::data_loss::DataLoss},
+    import::{input::binary::UTF_16_PART, loss::DataLoss},
     json,
     table::number::is_rounded_integer,
 };
 
-pub(super) const NO_TIME_ZONE: DataLoss = DataLoss {
-    refusal: "has an expiry time without a time zone; add one, such as Z or +01:00, or to read \
-              the time as UTC",
-    warning: "had an expiry time without a time zone, which was interpreted as UTC",
-};
+/// Whether the spaces around a key are part of it, as they are inside quotes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeySpaces {
+    Keep,
+    Trim,
+}
 
 /// An item as JSON, and the warnings about its row.
 pub(super) struct RowItem {
     pub(super) json: String,
-    pub(super) data_loss: Option<&'static DataLoss>,
+    pub(super) losses: Vec<DataLoss>,
     pub(super) warnings: Vec<&'static str>,
 }
 
 impl ColumnLayout<'_> {
     /// Converts a non-empty row to an item. `nulls` lists the columns that have no value.
-    pub(super) fn item(&self, cells: &[String], nulls: &[usize]) -> Result<RowItem, String> {
+    pub(super) fn item(
+        &self,
+        cells: &[String],
+        nulls: &[usize],
+        spaces: KeySpaces,
+    ) -> Result<RowItem, String> {
         // The last line break of UTF-16 leaves a row that consists of one NUL.
         let key_cell = cells.get(self.header.key).or(cells.first());
         if key_cell.is_some_and(|cell| cell.contains('\0')) && !self.header.is_from_database() {
@@ -46,13 +52,13 @@ impl ColumnLayout<'_> {
         check_cell_count(self, cells)?;
         let row = CsvRow::new(self.header, cells, nulls, self.reserved.guard);
 
-        let mut item = vec![("key", json::string(&self.key(&row)?))];
+        let mut item = vec![("key", json::string(&self.key(&row, spaces)?))];
         match document(self, &row)? {
             Some(document) => item.push(("value", document)),
             None => item.extend(value_fields(self, &row)?),
         }
         let warnings = row_warnings(self, &row, cells.len());
-        let mut data_loss = row_loss(self, &row);
+        let mut losses = row_losses(self, &row);
 
         let ttl = row.cell(self.reserved.ttl).trim();
         if !ttl.is_empty() {
@@ -66,23 +72,24 @@ impl ColumnLayout<'_> {
             let (time, guess) =
                 expiry(time).map_err(|reason| self.header.cell_error(at, &reason))?;
             item.push(("expires_at", json::string(&time.to_string())));
-            data_loss = guess.or(data_loss);
+            losses.extend(guess);
         }
 
-        Ok(RowItem { json: json::object(item), data_loss, warnings })
+        Ok(RowItem { json: json::object(item), losses, warnings })
     }
 
-    fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
+    fn key(&self, row: &CsvRow<'_>, spaces: KeySpaces) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
         // A `guard` column marks the file as an export, in which surrounding whitespace is part of
         // the key. In other files, a byte order mark can remain from joining them.
         let is_exact = self.reserved.guard.is_some() || self.header.is_from_database();
-        let key = if is_exact { &cell } else { cell.trim_start_matches('\u{feff}').trim() };
+        let trimmed = if is_exact { &cell } else { cell.trim_start_matches('\u{feff}').trim() };
+        let key = if spaces == KeySpaces::Keep { &cell } else { trimmed };
 
-        if key.is_empty() {
+        if trimmed.is_empty() {
             return Err(self.header.cell_error(self.header.key, "the key is empty"));
         }
-        if self.header.kind == CsvKind::Rows && !is_exact && is_rounded_integer(key) {
+        if self.header.kind == CsvKind::Rows && !is_exact && is_rounded_integer(trimmed) {
             let reason = format!(
                 "{key} looks like a number that a spreadsheet has rounded; format the column as \
                  text and save the file again"
@@ -95,7 +102,7 @@ impl ColumnLayout<'_> {
 }
 
 /// Parses an expiry time. Also returns a loss if the time zone had to be assumed.
-fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static DataLoss>), String> {
+fn expiry(cell: &str) -> Result<(Timestamp, Option<DataLoss>), String> {
     if let Some(time) = ImportLine::parse_time(cell) {
         return Ok((time, None));
     }
@@ -104,7 +111,7 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static DataLoss>), String> 
         && let Ok(civil_time) = cell.parse::<DateTime>()
         && let Ok(time) = TimeZone::UTC.to_timestamp(civil_time)
     {
-        return Ok((time, Some(&NO_TIME_ZONE)));
+        return Ok((time, Some(DataLoss::NoTimeZone)));
     }
 
     // SQL tables use this year for "never". Its end is beyond the range of a timestamp, and the

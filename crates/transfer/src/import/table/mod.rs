@@ -18,13 +18,14 @@ mod value_cell;
 
 use anyhow::{anyhow, bail};
 use kvstore_client::Lines;
+use kvstore_types::Timestamp;
 
 pub(super) use self::{
     header::{CsvHeader, TableSyntax},
     missing_header::explain_missing_header,
 };
 use self::{
-    items::{NO_TIME_ZONE, RowItem},
+    items::{KeySpaces, RowItem},
     layout::ColumnLayout,
     number_probe::detect_decimal_separator,
     records::{CsvReader, CsvRecord, read_error},
@@ -36,6 +37,7 @@ use super::{
     batcher::Batcher,
     input::ImportInput,
     lines::parser::parse_line,
+    loss::{DataLoss, Loss},
     record::{ParsedLine, SourceRecord},
     rows::options::RowOptions,
 };
@@ -99,7 +101,11 @@ fn read_rows(
             Ok(CsvRecord::Cells(cells)) if records.is_unterminated && is_cut(layout, &cells) => {
                 Ok(RowOutcome::Invalid(CUT_EXPORT.to_owned()))
             }
-            Ok(CsvRecord::Cells(cells)) => convert_row(&cells, row, layout, skipped),
+            Ok(CsvRecord::Cells(cells)) => {
+                let is_key_quoted = records.is_quoted(layout.header.key);
+                let spaces = if is_key_quoted { KeySpaces::Keep } else { KeySpaces::Trim };
+                convert_row(&cells, spaces, row, layout, skipped)
+            }
             Ok(CsvRecord::Invalid(reason)) => Ok(RowOutcome::Invalid(reason.to_owned())),
             Err(error) => Err(anyhow!("{}: {error}", read_error(row))),
         };
@@ -120,6 +126,7 @@ fn read_rows(
 
 fn convert_row(
     cells: &[String],
+    spaces: KeySpaces,
     row: u64,
     layout: &ColumnLayout<'_>,
     skipped: &mut SkippedRows<'_>,
@@ -127,7 +134,7 @@ fn convert_row(
     if skipped.skips(cells, row)? {
         return Ok(RowOutcome::Skipped);
     }
-    match layout.item(cells, &[]) {
+    match layout.item(cells, &[], spaces) {
         Ok(item) => Ok(RowOutcome::Item(item)),
         Err(reason) => Ok(RowOutcome::Invalid(reason)),
     }
@@ -140,6 +147,11 @@ fn parse_item<'a>(
     json: &'a mut Vec<u8>,
     batcher: &mut Batcher,
 ) -> ParsedLine<'a> {
+    // In its own time zone, the entry may not have expired, so it must not be skipped for that.
+    let lacks_time_zone =
+        item.losses.contains(&DataLoss::NoTimeZone) && !batcher.accepts(Loss::TimeZones);
+    let parse_mode = if lacks_time_zone { Lines::Puts(Timestamp::ZERO) } else { parse_mode };
+
     let parsed = parse_line(item.json.as_bytes(), parse_mode, json);
     if let ParsedLine::Item { key, .. } = &parsed {
         for warning in item.warnings {
@@ -147,14 +159,5 @@ fn parse_item<'a>(
         }
     }
 
-    // In its own time zone, the entry may not have expired.
-    let may_be_live = item.data_loss == Some(&NO_TIME_ZONE) && !batcher.skips_invalid();
-    if may_be_live && matches!(parsed, ParsedLine::Expired { .. }) {
-        return ParsedLine::Invalid(
-            "its expiry time is without a time zone, and has passed in UTC; add a zone, such as Z \
-             or +01:00"
-                .into(),
-        );
-    }
-    parsed.or_loss(item.data_loss)
+    parsed.with_losses(item.losses)
 }

@@ -6,6 +6,7 @@ use std::io::BufRead;
 use anyhow::Context;
 
 use super::{
+    items::KeySpaces,
     layout::ColumnLayout,
     records::{CsvRecord, read_error},
 };
@@ -39,7 +40,7 @@ fn probe_numbers(
             CsvRecord::Cells(cells) if cells.iter().any(|cell| may_be_decimal(cell)) => {
                 // Converting the row shows its numbers to `layout.numbers`. Any error is reported
                 // when the row is read again.
-                let _ = layout.item(&cells, &[]);
+                let _ = layout.item(&cells, &[], KeySpaces::Trim);
             }
             CsvRecord::Cells(_) | CsvRecord::Invalid(_) => {}
         }

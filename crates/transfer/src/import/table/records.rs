@@ -40,6 +40,8 @@ pub(super) struct CsvReader<'r> {
     is_after_cr: bool,
     /// Whether the input has ended without a line break after the last row.
     pub(super) is_unterminated: bool,
+    /// The indexes of the quoted cells in the last row.
+    quoted: Vec<usize>,
     /// The bytes of the last row, if they are kept.
     raw_row: Option<Vec<u8>>,
     /// The total size of the rows that have been read.
@@ -61,6 +63,7 @@ enum CsvParserState {
 #[derive(Default)]
 struct PartialRow {
     cells: Vec<String>,
+    quoted: Vec<usize>,
     cell: Vec<u8>,
     state: CsvParserState,
     error: Option<&'static str>,
@@ -78,6 +81,7 @@ impl<'r> CsvReader<'r> {
             whitespace,
             is_after_cr: false,
             is_unterminated: false,
+            quoted: Vec::new(),
             raw_row: None,
             bytes_read: 0,
         }
@@ -92,6 +96,11 @@ impl<'r> CsvReader<'r> {
         self.raw_row.as_deref()
     }
 
+    /// Returns whether a cell of the last row was in quotes.
+    pub(super) fn is_quoted(&self, column: usize) -> bool {
+        self.quoted.contains(&column)
+    }
+
     pub(super) fn next(&mut self) -> io::Result<CsvRecord> {
         let is_after_cr = std::mem::take(&mut self.is_after_cr);
         if is_after_cr && self.reader.fill_buf()?.starts_with(b"\n") {
@@ -102,13 +111,14 @@ impl<'r> CsvReader<'r> {
             raw_row.clear();
         }
 
-        let mut row = PartialRow::default();
+        self.quoted.clear();
+        let mut row = PartialRow { quoted: std::mem::take(&mut self.quoted), ..Default::default() };
         let mut row_bytes = 0;
         loop {
             let chunk = self.reader.fill_buf()?;
             if chunk.is_empty() {
                 self.is_unterminated = row_bytes > 0;
-                return Ok(if row_bytes == 0 { CsvRecord::End } else { row.end(self.whitespace) });
+                return Ok(if row_bytes == 0 { CsvRecord::End } else { self.end_row(row) });
             }
 
             let line_break = row.push_chunk(chunk, self.delimiter, self.whitespace);
@@ -132,9 +142,14 @@ impl<'r> CsvReader<'r> {
                 )));
             }
             if line_break.is_some() {
-                return Ok(row.end(self.whitespace));
+                return Ok(self.end_row(row));
             }
         }
+    }
+
+    fn end_row(&mut self, mut row: PartialRow) -> CsvRecord {
+        self.quoted = std::mem::take(&mut row.quoted);
+        row.end(self.whitespace)
     }
 }
 
@@ -183,6 +198,9 @@ impl PartialRow {
             BeforeCell => {
                 if byte == b'"' {
                     self.state = InQuotes;
+                    if self.quoted.len() < IMPORT_CELLS_MAX {
+                        self.quoted.push(self.cells.len());
+                    }
                 } else if !is_padding {
                     self.cell.push(byte);
                     self.state = InBareCell;

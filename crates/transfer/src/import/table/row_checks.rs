@@ -1,27 +1,10 @@
 //! Recognizes CSV rows that have the wrong number of cells or that are probably not data.
 
 use super::{header::CsvKind, layout::ColumnLayout, row::CsvRow};
-use crate::import::{record::data_loss::DataLoss, rows::suspect_keys::key_warning};
+use crate::import::{loss::DataLoss, rows::suspect_keys::key_warning};
 
-const IGNORED_COLUMNS: DataLoss = DataLoss {
-    refusal: "has a cell in a column that is unknown or has no name; to keep every column, name \
-              them all and use --key, and to drop such cells",
-    warning: "had cells in unrecognized columns, which were not kept",
-};
-const TOTALS_ROW: DataLoss = DataLoss {
-    refusal: "looks like a totals row; remove it, or to store it",
-    warning: "came from a row that looks like a totals row",
-};
-const OTHER_HEADER: DataLoss = DataLoss {
-    refusal: "looks like the header of another table; import each table from its own file, or to \
-              store this row",
-    warning: "came from a row that looks like the header of another table",
-};
-const NO_GUARD: DataLoss = DataLoss {
-    refusal: "has a cell that starts with an apostrophe, which an export may have added; restore \
-              the export's last column, `guard`, or to keep the apostrophe",
-    warning: "had a cell that starts with an apostrophe, which was kept",
-};
+const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";
+const OTHER_HEADER_WARNING: &str = "came from a row that looks like the header of another table";
 pub(super) const CUT_EXPORT: &str =
     "the export ends in the middle of this row, so the input is probably truncated";
 const SHORT_ROW_WARNING: &str = "came from a row with fewer cells than the header";
@@ -61,29 +44,39 @@ pub(super) fn is_cut(layout: &ColumnLayout<'_>, cells: &[String]) -> bool {
     layout.reserved.guard.is_some() && cells.len() < layout.width
 }
 
-/// Returns the reason why a row cannot be stored completely, or is probably not data.
-pub(super) fn row_loss(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Option<&'static DataLoss> {
-    if layout.ignored.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()) {
-        return Some(&IGNORED_COLUMNS);
-    }
-    if is_export(layout) {
-        return None;
+/// Returns what storing a row would drop or guess.
+pub(super) fn row_losses(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Vec<DataLoss> {
+    let mut losses = Vec::new();
+    if let Some(&at) = layout.ignored.iter().find(|at| !row.cell(Some(**at)).trim().is_empty()) {
+        losses.push(match layout.header.names.get(at) {
+            Some(name) if !name.is_empty() => DataLoss::UnknownColumn(name.clone()),
+            _ => DataLoss::UnnamedColumn(at + 1),
+        });
     }
 
+    let is_export_without_guard = !is_export(layout)
+        && layout.header.kind == CsvKind::Entries
+        && layout.header.names == EXPORT_COLUMNS_WITHOUT_GUARD;
+    if is_export_without_guard && row.cells().iter().any(|cell| cell.starts_with('\'')) {
+        losses.push(DataLoss::Apostrophe);
+    }
+    losses
+}
+
+/// Returns a warning if a row of a spreadsheet may not be data.
+fn label_warning(layout: &ColumnLayout<'_>, row: &CsvRow<'_>) -> Option<&'static str> {
     if layout.header.kind == CsvKind::Entries {
-        let has_export_header = layout.header.names == EXPORT_COLUMNS_WITHOUT_GUARD;
-        let has_apostrophe = row.cells().iter().any(|cell| cell.starts_with('\''));
-        return (has_export_header && has_apostrophe).then_some(&NO_GUARD);
+        return None;
     }
 
     let label = label(layout, row);
     let is_sum_label = SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
     if is_sum_label && row.cells().iter().any(|cell| is_amount(cell)) {
-        return Some(&TOTALS_ROW);
+        return Some(TOTALS_ROW_WARNING);
     }
 
     let key_name = layout.header.names.get(layout.header.key)?;
-    key_name.eq_ignore_ascii_case(label).then_some(&OTHER_HEADER)
+    key_name.eq_ignore_ascii_case(label).then_some(OTHER_HEADER_WARNING)
 }
 
 /// Returns whether a cell has a number, in any notation and with any currency.
@@ -100,6 +93,7 @@ pub(super) fn row_warnings(
     let mut warnings = Vec::new();
     if !is_export(layout) {
         warnings.extend(key_warning(label(layout, row)));
+        warnings.extend(label_warning(layout, row));
     }
 
     if cell_count < layout.width {

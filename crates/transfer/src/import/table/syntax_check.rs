@@ -36,8 +36,9 @@ impl SyntaxCheck {
     pub(super) fn check_row(&self, raw_row: &[u8]) -> Option<String> {
         let cause = self.ambiguity(raw_row)?;
         Some(format!(
-            "it has {cause}, which a database and a spreadsheet use differently; use --format \
-             postgres or --format mysql for the export of a database, or else --format csv"
+            "it has {cause}, which programs use differently; use --format csv for a spreadsheet, \
+             --format postgres for COPY, --format mysql for `mysql --batch` and INTO OUTFILE, or \
+             --format tsv for text without quotes or escapes, as from `sqlite3 -tabs` and `psql -A`"
         ))
     }
 

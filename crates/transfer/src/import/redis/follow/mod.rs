@@ -233,7 +233,8 @@ impl Follower<'_> {
         }
 
         let (entries, skipped) = (stored as u64, batcher.totals.skipped);
-        batcher.totals = ImportTotals { lines: entries + skipped, entries, skipped, expired: 0 };
+        batcher.totals =
+            ImportTotals { lines: entries + skipped, entries, skipped, ..ImportTotals::default() };
         batcher.advance(PLACEHOLDER_BYTES);
         read_libraries(
             &mut source.connection,
