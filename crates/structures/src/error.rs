@@ -137,6 +137,16 @@ impl ServiceError {
         is_disk_full || depends_on_contents || rejection.is_partial
     }
 
+    /// Returns whether nothing was applied because the store accepts no such write, so reads still
+    /// succeed.
+    #[must_use]
+    pub fn spares_reads(&self) -> bool {
+        use RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
+
+        !self.is_outcome_unknown()
+            && matches!(self.reason(), Some(DatabaseReadOnly | DataDamaged | DiskFull))
+    }
+
     /// Returns whether a read's values exceed the size limit for one consistent read.
     #[must_use]
     pub const fn is_too_large_to_read(&self) -> bool {

@@ -38,7 +38,7 @@ impl CommandError {
             Self::Remote(error) => error.may_succeed_individually,
             Self::Rejected(error) => match &**error {
                 ViewError::Service(error @ ServiceError::Rejected(_)) => {
-                    error.may_succeed_in_parts() || rejects_only_writes(error)
+                    error.may_succeed_in_parts() || error.spares_reads()
                 }
                 // Any other error, such as a missing permission, may concern only one command.
                 _ => true,
@@ -93,13 +93,4 @@ impl CommandError {
         let Self::Rejected(error) = self else { return None };
         if let ViewError::Service(error) = &**error { Some(error) } else { None }
     }
-}
-
-/// Returns whether nothing was applied because the store is read-only, so reads still succeed.
-fn rejects_only_writes(error: &ServiceError) -> bool {
-    let is_read_only = matches!(
-        error.reason(),
-        Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
-    );
-    is_read_only && !error.is_outcome_unknown()
 }

@@ -489,7 +489,7 @@ fn after_group_failure(
 /// still accepts a delete, and a store error such as corruption may concern only one key. Nothing
 /// was applied after these errors, so the transactions can safely run again.
 fn may_spare_some_transactions(error: &ServiceError) -> bool {
-    error.may_succeed_in_parts() || matches!(error, ServiceError::Store(_))
+    error.may_succeed_in_parts() || error.spares_reads() || matches!(error, ServiceError::Store(_))
 }
 
 #[cfg(test)]
@@ -519,6 +519,8 @@ mod tests {
         let shared = ["Fail", "Fail", if transaction.has_written { "Fail" } else { "Split" }];
         let mut errors = vec![
             (StoreError::from(RejectionReason::DiskFull), separate),
+            (RejectionReason::DatabaseReadOnly.into(), separate),
+            (RejectionReason::DataDamaged.into(), separate),
             (RejectionReason::MemoryFull.into(), separate),
             (RejectionReason::LeaderOutdated.into(), separate),
             (StoreError::TooLarge { limit: 1 }, separate),

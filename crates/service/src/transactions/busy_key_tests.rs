@@ -310,3 +310,37 @@ async fn transaction_shares_no_batch_that_has_a_larger_size_class() {
         assert_eq!(write.batch.request_count(), transactions_per_batch, "{sizes:?}");
     }
 }
+
+/// Reads a key and rewrites it unchanged, as the read of an expired field does.
+fn fenced_length(view: &mut TransactionView, key: &Key) -> Result<usize, ViewError> {
+    let length = length(view, key)?;
+    view.fence_earlier_writes(key).map(|()| length)
+}
+
+#[tokio::test]
+async fn read_is_served_if_the_store_rejects_only_the_writes_around_it() {
+    use RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
+
+    for kind in [StoreKind::Local, StoreKind::Replicated, StoreKind::Remote] {
+        for reason in [DatabaseReadOnly, DataDamaged, DiskFull] {
+            for (read, writers) in [length, fenced_length]
+                .into_iter()
+                .flat_map(|read| [(read, &[][..]), (read, &["a"])])
+            {
+                let mut fixture = BusyFixture::new(kind);
+                let busy = fixture.make_busy(append).await;
+                let mut transactions = fixture.append_to_each(writers).await;
+                transactions.push(fixture.submit("a", SchedulingMode::Quick, read).await);
+                fixture.commit(busy).await;
+
+                tokio::spawn(async move {
+                    while let Some(write) = fixture.writes.recv().await {
+                        drop(write.outcome.send(Err(reason.into())));
+                    }
+                });
+                let expected = Vec::from_iter(writers.iter().map(|_| None).chain([Some(1)]));
+                assert_eq!(results(transactions).await, expected, "{kind:?}, {reason:?}");
+            }
+        }
+    }
+}

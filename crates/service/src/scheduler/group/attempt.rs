@@ -51,9 +51,8 @@ pub(super) enum Verdict {
     Accepted,
     /// These keys have changed since they were read, so nothing was written.
     KeysChanged(HashSet<Key>),
-    /// Nothing was written, and some transactions have failed. The other transactions must run
-    /// again.
-    SomeTransactionsFailed,
+    /// Nothing was written, and the transactions that have not failed must run again.
+    MustRunAgain,
     /// The batch was not submitted, because it must wait for the cache.
     Delayed(DelayedWrite),
 }
@@ -307,8 +306,8 @@ impl TransactionGroup {
             _ if !changed_keys.is_empty() => Verdict::KeysChanged(changed_keys),
             None => Verdict::Accepted,
             Some(batch) if is_read_only => self.validate_reads(batch, pages).await?,
-            Some(batch) if only_rewrites && !may_be_stale => {
-                Box::pin(self.rewrite_or_validate(batch, pages)).await?
+            Some(batch) if only_rewrites => {
+                Box::pin(self.rewrite_or_validate(batch, pages, may_be_stale)).await?
             }
             Some(batch) => self.write(batch, pages).await?,
         };
@@ -318,7 +317,7 @@ impl TransactionGroup {
                 self.scheduler.state.watches.record_transient(&changes.transient_keys);
                 Ok(AttemptOutcome::Committed)
             }
-            Verdict::SomeTransactionsFailed => Ok(AttemptOutcome::Invalidated),
+            Verdict::MustRunAgain => Ok(AttemptOutcome::Invalidated),
             Verdict::Delayed(write) => Ok(AttemptOutcome::CacheFull(write)),
             Verdict::KeysChanged(keys) => {
                 for transaction in &mut self.transactions {
@@ -423,7 +422,7 @@ impl TransactionGroup {
 
         let has_failed_transaction =
             self.transactions.iter().any(|transaction| transaction.has_own_outcome());
-        if has_failed_transaction { Ok(Verdict::SomeTransactionsFailed) } else { Err(error) }
+        if has_failed_transaction { Ok(Verdict::MustRunAgain) } else { Err(error) }
     }
 }
 

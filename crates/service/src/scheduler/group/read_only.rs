@@ -7,7 +7,6 @@
 //! an earlier write may still commit, so the reads fail.
 
 use foldhash::{HashMap, HashSet};
-use kvstore_storage::RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
 use kvstore_structures::{Caller, CheckedPages, ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{
     Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX,
@@ -93,12 +92,20 @@ impl TransactionGroup {
         &mut self,
         batch: WriteBatch,
         pages: CheckedPages,
+        may_be_stale: bool,
     ) -> Result<Verdict, ServiceError> {
         let conditional_items = batch.items().iter().filter(|item| item.condition.is_some());
         let checks = conditional_items.map(check_of).collect();
 
+        // A rewrite is admitted like a deletion, so a disk that rejects it rejects every write.
         match self.write(batch, pages).await {
-            Err(error) if accepts_no_writes(&error) => {
+            Err(error) if error.spares_reads() && may_be_stale => {
+                // Without a handover, the next attempt makes the linearizable read that this one
+                // has skipped.
+                self.handover = None;
+                Ok(Verdict::MustRunAgain)
+            }
+            Err(error) if error.spares_reads() => {
                 let checks = WriteBatch::last_of_each(checks).map_err(|_| error)?;
                 self.validate_reads(checks, CheckedPages::default()).await
             }
@@ -109,10 +116,4 @@ impl TransactionGroup {
 
 fn check_of(item: &Item) -> Item {
     Item { key: item.key.clone(), mutation: Mutation::Check, condition: item.condition }
-}
-
-/// A rewrite is admitted like a deletion, so a disk that rejects it rejects every write.
-fn accepts_no_writes(error: &ServiceError) -> bool {
-    !error.is_outcome_unknown()
-        && matches!(error.reason(), Some(DatabaseReadOnly | DataDamaged | DiskFull))
 }
