@@ -2,6 +2,7 @@
 
 mod access;
 mod bench;
+mod closed_pipes;
 mod cluster_add;
 mod config;
 mod doctor;

@@ -120,20 +120,49 @@ fn each_case_imports_its_entries_or_reports_the_cause_like_its_dry_run() {
 }
 
 #[test]
-fn skip_invalid_accepts_each_loss_with_a_warning() {
+fn only_its_own_flag_accepts_a_loss() {
     let (server, _dir) = server();
     for case in cases("import").iter().filter(|case| case.get("accepted").is_some()) {
         let (name, flags, accepted) = (&case["name"], flags(case), &case["accepted"]);
         let input = case["text"].as_str().expect("text").as_bytes();
-        let warning = accepted["warns"].as_str().expect("a warning");
+        let flag = accepted["flag"].as_str().expect("a flag");
+        let import = |command: &[&str], more: &[&str]| {
+            server.client(&[&concat_args(command, &flags)[..], more].concat(), input)
+        };
 
         for command in [&["import", "-", "--dry-run"][..], &["import", "-"]] {
-            let arguments = [&concat_args(command, &flags)[..], &["--skip-invalid"]].concat();
-            let output = server.client(&arguments, input);
+            let output = import(command, &["--skip-invalid", "--accept-loss=nulls"]);
+            assert_eq!(output.status.code(), Some(2), "{name}: {output:?}");
+            take_entries(&server);
+
+            let output = import(command, &[flag]);
             expect_exit(&output, 0);
-            assert!(text(&output.stderr).contains(warning), "{name}: {output:?}");
+            match accepted["warns"].as_str() {
+                Some(warning) => assert!(text(&output.stderr).contains(warning), "{output:?}"),
+                None => assert_eq!(text(&output.stderr), "", "{name}"),
+            }
         }
         assert_eq!(take_entries(&server), sorted(&accepted["entries"]), "{name}");
+    }
+    server.stop();
+}
+
+#[test]
+fn nothing_of_a_refused_file_is_stored() {
+    let (server, dir) = server();
+    for case in cases("import").iter().filter(|case| case.get("stored_before").is_some()) {
+        let file = dir.path().join(case["file"].as_str().unwrap_or("table.csv"));
+        let bytes = case["text"].as_str().map_or_else(
+            || STANDARD.decode(case["base64"].as_str().expect("bytes")).expect("base64"),
+            Vec::from,
+        );
+        std::fs::write(&file, bytes).expect("a file");
+
+        let flags = flags(case);
+        let output = server.client(&concat_args(&["import", file.to_str().unwrap()], &flags), b"");
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains("nothing was stored"), "{output:?}");
+        assert_eq!(take_entries(&server), [] as [Value; 0], "{}", case["name"]);
     }
     server.stop();
 }

@@ -84,7 +84,7 @@ fn escapes_and_nulls_follow_the_format() {
         ("mysql", "key\tvalue\na\t\"x\\ty\r\\nz\\0\\\\\r\n", special.clone()),
         ("mysql", "key\tvalue\na\t\"x\\\ty\r\\\nz\\0\\\\\r\n", special),
         ("mysql", "key\tvalue\na\t\\N\n", null.clone()),
-        ("mysql --skip-invalid", "key\tvalue\na\tNULL\n", null),
+        ("mysql --accept-loss nulls", "key\tvalue\na\tNULL\n", null),
         ("mysql", "key\tvalue\tttl\texpires_at\na\tv\tNULL\tNULL\n", plain("v")),
         ("postgres", "key\tvalue\texpires_at\na\tNULL\t\\N\n", plain("NULL")),
         ("postgres", "key\tvalue\r\na\tv\r\n", plain("v")),

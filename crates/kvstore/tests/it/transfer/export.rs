@@ -79,11 +79,11 @@ fn import_ignores_unknown_fields_from_a_later_version() {
     let future_export = current_export.replace("\"version\":", "\"owner\":\"ada\",\"version\":");
     for (name, options) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
         let other = ServerProcess::start(&dir.path().join(name), &[]);
-        let arguments = [&["import", "-", "--skip-invalid"], options].concat();
+        let arguments = [&["import", "-", "--accept-loss=extra-fields"], options].concat();
         let imported = other.client(&arguments, future_export.as_bytes());
         assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
         assert!(
-            text(&imported.stderr).contains("3 entries had fields unknown to this version"),
+            text(&imported.stderr).contains("3 entries had unknown fields"),
             "{}",
             text(&imported.stderr)
         );

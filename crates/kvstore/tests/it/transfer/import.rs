@@ -17,7 +17,8 @@ fn more_than_one_batch_is_stored_and_later_lines_win() {
     lines.push_str("\n{\"key\":\"k0000\",\"value\":\"first\"}\n{\"key\":\"k0000\",\"value\":\"/w==\",\"encoding\":\"base64\"}");
     let file = dir.path().join("lines.ndjson");
     std::fs::write(&file, lines).expect("a file");
-    let output = server.client(&["import", file.to_str().expect("UTF-8"), "--skip-invalid"], b"");
+    let output = server
+        .client(&["import", file.to_str().expect("UTF-8"), "--accept-loss=repeated-keys"], b"");
     assert_eq!(expect_exit(&output, 0), "2502 entries stored\n");
     assert_eq!(
         text(&output.stderr),
@@ -44,7 +45,9 @@ fn prefix_applies_to_collections_and_must_not_change_on_resume() {
     let import = |options: &[&str]| {
         server.client(&[&["import", file.to_str().expect("UTF-8")], options].concat(), b"")
     };
-    expect_exit(&import(&["--prefix=p:"]), 2);
+    // Unlike a file, a pipe is stored up to its invalid line.
+    let state = format!("--state={}.import-state", file.display());
+    expect_exit(&server.client(&["import", "-", "--prefix=p:", &state], lines.as_bytes()), 2);
     let output = import(&["--resume", "--skip-invalid"]);
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("used --prefix \"p:\""), "{}", text(&output.stderr));
@@ -77,7 +80,10 @@ fn last_line_wins_for_duplicate_keys() {
     let lines: String =
         (0..20_000).map(|n| format!("{{\"key\":\"k{}\",\"value\":\"{n}\"}}\n", n % 7)).collect();
     assert_eq!(
-        expect_exit(&server.client(&["import", "-", "--skip-invalid"], lines.as_bytes()), 0),
+        expect_exit(
+            &server.client(&["import", "-", "--accept-loss=repeated-keys"], lines.as_bytes()),
+            0
+        ),
         "20000 entries stored\n"
     );
     let listed = expect_exit(&server.client(&["list"], b""), 0);
@@ -98,7 +104,10 @@ fn batches_with_the_same_keys_are_applied_in_order() {
     let lines: String = (0..40_000)
         .map(|n| format!("{{\"key\":\"k{:03}\",\"value\":\"{n}\"}}\n", n % 1_000))
         .collect();
-    expect_exit(&server.client(&["import", "-", "--skip-invalid"], lines.as_bytes()), 0);
+    expect_exit(
+        &server.client(&["import", "-", "--accept-loss=repeated-keys"], lines.as_bytes()),
+        0,
+    );
     let listed = expect_exit(&server.client(&["list"], b""), 0);
     for (key, line) in listed.lines().enumerate() {
         assert_eq!(line, format!("k{key:03}\t{}", 39_000 + key));

@@ -229,7 +229,11 @@ fn import_resumes_in_every_encoding() {
             let options = ["--state", state, "--prefix", &prefix, "--encoding", label];
             importer.import(input, &saved.bytes(template), &[&options, more].concat())
         };
-        assert_refused(&import(&(lines(0..2_100) + "x\n"), saved.label, &[]), "line 2101: ");
+        // Unlike a file, a pipe is stored up to its invalid line.
+        let options = ["--state", state, "--prefix", &prefix, "--encoding", saved.label];
+        let broken = saved.bytes(&(lines(0..2_100) + "x\n"));
+        let output = importer.server.client(&[&["import", "-"], &options[..]].concat(), &broken);
+        assert_refused(&output, "line 2101: ");
 
         let whole = lines(0..2_200);
         if saved.label == "latin1" {

@@ -198,14 +198,11 @@ fn hint_after_an_invalid_line_completes_the_import() {
         );
         assert!(
             stderr.contains("--skip-invalid")
-                && stderr.contains("to continue, run the same command with --resume"),
+                && stderr.contains("nothing was stored; it is safe to run the import again"),
             "{stderr}"
         );
     }
-    assert_eq!(
-        expect_exit(&import(&["--resume", "--skip-invalid"]), 0),
-        "3 entries stored, 1 skipped\n"
-    );
+    assert_eq!(expect_exit(&import(&["--skip-invalid"]), 0), "3 entries stored, 1 skipped\n");
     server.stop();
 }
 
@@ -263,9 +260,9 @@ fn leading_bom_and_misleading_file_extension_are_accepted() {
         assert_eq!(expect_exit(&output, 0), "2 entries stored\n", "{name}");
     }
     assert_eq!(keys(&server), "a\nb\n");
-    // A byte order mark in the middle of the input is an error.
+    // Each of two joined files can start with a byte order mark.
     let output = server.client(&["import", "-"], format!("{VALID_LINES}{with_bom}").as_bytes());
-    expect_exit(&output, 2);
+    assert_eq!(expect_exit(&output, 0), "2 entries stored\n");
     server.stop();
 }
 

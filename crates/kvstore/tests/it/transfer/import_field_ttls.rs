@@ -215,6 +215,10 @@ fn invalid_deadline_stops_the_import_which_resumes_inside_the_hash() {
         }
     }
 
+    // Unlike a file, a pipe is stored up to its invalid line.
+    let broken = std::fs::read(file).expect("a file");
+    import(&server, &["-", &format!("--state={file}.import-state")], &broken, 2);
+
     write_two_lines(file, &json!(FUTURE));
     let (stdout, stderr) = import(&server, &[file, "--resume"], b"", 0);
     assert!(stderr.contains("resuming after line 1"), "{stderr}");
@@ -231,14 +235,15 @@ fn http_response(status: u16, media_type: &str, body: &Value) -> String {
     )
 }
 
-/// Starts an HTTP server and returns its URL. It accepts the import's connection check. It rejects
-/// the next `concurrent` requests, but only once all of them are waiting.
+/// Starts an HTTP server and returns its URL. It accepts the import's connection check and its
+/// question about a cache. It rejects the next `concurrent` requests, but only once all of them are waiting.
 fn mock_server(status: u16, problem: &Value, concurrent: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     let no_results = json!({ "results": [] });
     let rounds = [
         (1, http_response(200, "application/json", &no_results)),
+        (1, http_response(200, "application/json", &json!({ "result": "" }))),
         (concurrent, http_response(status, "application/problem+json", problem)),
     ];
 

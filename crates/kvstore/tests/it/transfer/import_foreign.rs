@@ -185,7 +185,8 @@ fn etcdctl_output_is_imported() {
     let exported = etcdctl(&clients, &["get", "--prefix", "", "-w", "json"], b"");
 
     expect_exit(&server.client(&["import", "--format", "etcd", "-"], &exported), 2);
-    let output = server.client(&["import", "--format", "etcd", "--skip-invalid", "-"], &exported);
+    let output =
+        server.client(&["import", "--format", "etcd", "--accept-loss=metadata", "-"], &exported);
     assert_eq!(expect_exit(&output, 0), "4 entries stored\n");
     assert!(text(&output.stderr).contains("1 entry had a lease"), "{}", text(&output.stderr));
     assert_eq!(
@@ -236,7 +237,8 @@ fn consul_export_is_imported() {
     let path = file.to_str().expect("UTF-8");
     std::fs::write(&file, CONSUL).expect("a file");
     expect_exit(&server.client(&["import", "--format", "consul", path], b""), 2);
-    let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
+    let output =
+        server.client(&["import", "--format", "consul", "--accept-loss=metadata", path], b"");
     assert_eq!(expect_exit(&output, 0), "3 entries stored\n");
     assert!(text(&output.stderr).contains("1 entry had flags"), "{}", text(&output.stderr));
     assert_eq!(expect_exit(&server.client(&["get", "redis/config/minconns"], b""), 0), "1");
@@ -257,7 +259,8 @@ fn consul_export_is_imported() {
         "{}",
         text(&output.stderr)
     );
-    let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
+    let output =
+        server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
     assert_eq!(expect_exit(&output, 0), "1 entry stored, 2 skipped\n");
     assert!(
         text(&output.stderr).contains("item 2: invalid key \"\": the key is empty"),

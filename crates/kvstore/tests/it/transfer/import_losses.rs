@@ -87,11 +87,11 @@ fn incomplete_etcd_export_is_reported() {
         );
     }
     assert_eq!(expect_exit(&server.client(&["get", "a"], b""), 0), "kept");
-    let (code, stdout, stderr) = import(&keys_only, &["--skip-invalid"]);
+    let (code, stdout, stderr) = import(&keys_only, &["--accept-loss=empty-values"]);
     assert!(
         code == Some(0)
             && stdout == "2 entries stored\n"
-            && stderr.contains("storing empty values because --skip-invalid is set"),
+            && stderr.contains("2 entries but no values"),
         "{stdout}{stderr}"
     );
 
@@ -99,12 +99,10 @@ fn incomplete_etcd_export_is_reported() {
         json!({"header": {}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "more": true, "count": 7});
     let (code, stdout, stderr) = import(&limited, &[]);
     assert!(
-        code == Some(2)
-            && stdout == "1 entry stored, 6 skipped\n"
-            && stderr.contains("export again without --limit"),
+        code == Some(2) && stdout.is_empty() && stderr.contains("export again without --limit"),
         "{stdout}{stderr}"
     );
-    assert_eq!(import(&limited, &["--skip-invalid"]).0, Some(0));
+    assert_eq!(import(&limited, &["--accept-loss=unseen-keys"]).0, Some(0));
     let (code, _, stderr) = import(&json!({"a": 1}), &[]);
     assert!(code == Some(2) && stderr.contains("neither \"header\" nor \"kvs\""), "{stderr}");
     assert_eq!(
@@ -136,9 +134,10 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
         );
         expect_exit(&server.client(&["delete", "--prefix", "k", "--yes"], b""), 0);
     }
-    // An invalid item in the middle is reported, and the import resumes after the item is fixed.
-    std::fs::write(&file, pretty.replace("\"k05000\"", "5000000")).expect("a file");
-    let output = server.client(&["import", path], b"");
+    // An invalid item in the middle of a pipe is reported, and the import resumes after it is fixed.
+    let state = format!("--state={path}.import-state");
+    let broken = pretty.replace("\"k05000\"", "5000000");
+    let output = server.client(&["import", "-", &state], broken.as_bytes());
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
     assert!(
@@ -173,22 +172,23 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
 #[test]
 fn resumed_import_still_refuses_a_repeated_key() {
     let (server, dir) = server();
-    let file = dir.path().join("a.json");
-    let path = file.to_str().expect("UTF-8");
-    let items: Vec<_> =
-        (0..2_500).chain([7]).map(|n| json!({"key": format!("k{n}"), "value": n})).collect();
+    let state = format!("--state={}", dir.path().join("state").display());
+    let items = (0..=2_500).map(|n| json!({"key": format!("k{}", n % 2_500), "value": n}));
+    let items = Vec::from_iter(items);
     let lines: String = items.iter().map(|item| format!("{item}\n")).collect();
 
     for input in [lines, json!(items).to_string()] {
-        std::fs::write(&file, input).expect("a file");
-        for options in [&["--dry-run"][..], &[], &["--resume"]] {
-            let output = server.client(&[&["import", path], options].concat(), b"");
+        let import = |options: &[&str]| {
+            server.client(&[&["import", "-"], options].concat(), input.as_bytes())
+        };
+        for options in [&["--dry-run"][..], &[&state], &[&state, "--resume"]] {
+            let output = import(options);
             expect_exit(&output, 2);
-            let message = "2501: the entry \"k7\" has the same key as an earlier row";
+            let message = "2501: the entry \"k0\" has the same key as an earlier row";
             assert!(text(&output.stderr).contains(message), "{options:?}: {output:?}");
         }
 
-        let output = server.client(&["import", path, "--resume", "--skip-invalid"], b"");
+        let output = import(&[&state, "--resume", "--accept-loss=repeated-keys"]);
         assert_eq!(expect_exit(&output, 0), "2501 entries stored\n");
     }
     server.stop();

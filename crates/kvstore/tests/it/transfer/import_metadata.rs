@@ -124,7 +124,7 @@ fn incomplete_metadata_is_rejected_with_its_cause() {
         (with("version", json!("1")), "line 1: version must be an integer"),
         (with("version", json!(0)), "line 1: version and revision must be integers from 1"),
         (with("created_at", json!("2024-01-02T03:04:05")), "line 1: created_at must be a time"),
-        (with("id", json!(1)), "unknown field `id`"),
+        (with("id", json!(1)), "unknown field \"id\""),
         (csv.to_owned(), "only supported for NDJSON and arrays"),
     ] {
         let output =

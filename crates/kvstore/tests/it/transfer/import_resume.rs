@@ -51,13 +51,15 @@ fn entries_that_expire_before_resuming_are_not_revived() {
         _ => format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\"}}\n"),
     };
     let lines: String = (0..1_500).map(line).collect();
-    let (child, mut pipe) = start_import(&server, &["--state", state_file, "--skip-invalid"]);
+    let (child, mut pipe) =
+        start_import(&server, &["--state", state_file, "--accept-loss=repeated-keys"]);
     pipe.write_all(lines.as_bytes()).expect("the import reads the input");
     eventually("the first batch is stored", || has_key(&server, "k00999"));
     kill(child);
 
     eventually("the marker expired", || !has_key(&server, "marker"));
-    let arguments = ["import", "-", "--resume", "--state", state_file, "--skip-invalid"];
+    let arguments =
+        ["import", "-", "--resume", "--state", state_file, "--accept-loss=repeated-keys"];
     let output = server.client(&arguments, lines.as_bytes());
     let stdout = expect_exit(&output, 0);
     assert!(stdout.ends_with(", 1 had expired\n"), "{stdout}");

@@ -150,10 +150,9 @@ fn resume_requires_the_same_input_and_server() {
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (saved, input) = (dir.path().join("state"), dir.path().join("input"));
     let (saved_path, path) = (saved.to_str().expect("UTF-8"), input.to_str().expect("UTF-8"));
-    // An invalid line stops the import and leaves the state file in place.
-    std::fs::write(&input, format!("{}x\n{}", lines(0..3_000), lines(3_000..4_000)))
-        .expect("a file");
-    let output = server.client(&["import", path, "--state", saved_path], b"");
+    // An invalid line stops the import of a pipe, which keeps its state file.
+    let broken = format!("{}x\n", lines(0..3_000));
+    let output = server.client(&["import", "-", "--state", saved_path], broken.as_bytes());
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("line 3001: "), "{}", text(&output.stderr));
 

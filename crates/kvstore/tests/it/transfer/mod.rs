@@ -19,6 +19,7 @@ mod import_large_lines;
 mod import_losses;
 mod import_metadata;
 mod import_resume;
+mod import_verdicts;
 pub(crate) mod interrupted;
 mod redis_exact_imports;
 mod redis_follow;
