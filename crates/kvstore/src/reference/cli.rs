@@ -24,7 +24,9 @@ const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
     With `-o json`, a command reports an error as one line of JSON on stderr, with the fields \
     `kind`, `detail` and `exit`. If the server responded, `status`, `title` and `request_id` \
     describe its response. Usage errors are always plain text. With `-o json`, `import`, \
-    `backup`, `restore` and `check` also print a final JSON summary on stdout.\n\n";
+    `backup`, `restore` and `check` also print a final JSON summary on stdout.\n\n\
+    If the reader of its output closes the pipe, a command still finishes and keeps its exit code. \
+    Only `get`, `list`, `watch` and an export to stdout stop early, without an error.\n\n";
 
 const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 \
     or 504, but only if it is a read, has an idempotency key, or was certainly not applied. The \
