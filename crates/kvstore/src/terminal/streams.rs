@@ -1,7 +1,7 @@
 //! The standard output and error of a command, which discard their text once the reader is gone.
 //!
 //! A closed pipe must not decide a command's exit code. Ctrl-C also ends the `tee` in `kvstore import
-//! --follow | tee`, and `kvstore check | head` must still report damage. A command whose only job is
+//! --follow | tee`, and `kvstore check | head` must still report corruption. A command whose only job is
 //! its output asks [`is_stdout_closed`], so that it stops early.
 
 use std::{

@@ -1,4 +1,4 @@
-//! Tests that a command's exit code does not depend on whether anybody reads its output.
+//! Tests that a command's exit code does not depend on whether its output has a reader.
 
 use std::process::Stdio;
 
