@@ -65,6 +65,7 @@ macro_rules! with_operations {
             DeleteRange      delete_range      Write     [DELETE "/kv-store/v1/kv/"]                                                 [KeyNotFound]
             ReadRange        read_range        Read      [GET "/kv-store/v1/kv/"]                                                    []
             HeadRange        head_range        Read      [HEAD "/kv-store/v1/kv/"]                                                   []
+            Export           export            NeverShed [GET "/kv-store/v1/export/", HEAD "/kv-store/v1/export/"]                   [BadQuery, NotSupported, Overloaded, Unavailable]
             Batch            batch             Write     [POST "/kv-store/v1/kv/batch/"]                                             [PatchConflict]
             Restore          restore           Write     [POST "/kv-store/v1/restore/"]                                              []
             ReadMany         read_many         Read      [POST "/kv-store/v1/read/"]                                                 []
@@ -174,6 +175,6 @@ impl Operation {
     /// Returns whether the request needs CSRF protection because it changes something or is
     /// expensive.
     pub(crate) fn needs_origin_check(self, method: &Method) -> bool {
-        !method.is_safe() || self == Self::Backup
+        !method.is_safe() || matches!(self, Self::Backup | Self::Export)
     }
 }

@@ -50,6 +50,7 @@ pub use collections::{
 pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome, WriteSource};
 pub use entries::delete_range::DeletedRange;
 pub use entries::delete_value::{DeleteOutcome, DeleteValue};
+pub use entries::export::{Export, ExportPart, ExportedElements, ExportedEntries};
 pub use entries::flush_steps::FlushStart;
 pub use entries::patch_value::{PatchOutcome, PatchValue};
 pub use entries::put_value::{PutOutcome, PutValue};

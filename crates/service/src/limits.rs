@@ -24,6 +24,21 @@ pub(crate) const TOKENS_MAX: usize = 10_000;
 /// The approximate number of value bytes that are read at a time to create previews.
 pub(crate) const PREVIEWS_READ_BYTES_MAX: u64 = 512 << 10;
 
+/// The maximum number of exports that a node sends at once. Each keeps old data from being removed,
+/// and has its own database connection on PostgreSQL.
+pub(crate) const EXPORTS_MAX: usize = 4;
+/// The number of entries on the first page of an export. Their size determines the next page's number.
+pub(crate) const EXPORT_FIRST_PAGE_ENTRIES: usize = 500;
+/// The target size of a page of an export.
+pub(crate) const EXPORT_PAGE_BYTES: usize = 1 << 20;
+/// An export sends the large collections that it has listed once their keys fill this fraction of the
+/// memory budget.
+pub(crate) const EXPORT_KEYS_BUDGET_DIVISOR: u64 = 32;
+/// The memory that such a key needs besides its bytes.
+pub(crate) const EXPORT_KEY_OVERHEAD_BYTES: usize = 64;
+/// The pause of an export before it repeats a read for which the node had no memory or no thread.
+pub(crate) const EXPORT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// The timeout for creating a backup's checkpoint.
 pub(crate) const CHECKPOINT_WAIT_MS_MAX: u64 = 300_000;
 /// The rate at which scheduled backups are written and then read for verification.

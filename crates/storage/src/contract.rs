@@ -124,6 +124,8 @@
 //! **Snapshots**
 //! - C35. If a store provides a snapshot, all reads of it see the same writes. Those include every
 //!   write that an earlier read on the same node has seen. A snapshot does not delay writes.
+//! - C40. All reads of a lasting snapshot judge expiry by the time at which it was taken, even if an
+//!   entry has expired and was written again since.
 //!
 //! **Turns on keys**
 //! - C38. A turn changes the outcome of no read or write. It delays neither reads nor the writes of

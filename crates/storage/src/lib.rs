@@ -79,7 +79,7 @@ pub use store::{
     maintenance::Maintenance,
     node_presence::{NodePresence, NodeRole, PresentNode},
     shards::{Destination, Shards},
-    snapshot::StoreSnapshot,
+    snapshot::{SnapshotKind, StoreSnapshot},
     status::{CacheStatus, StoreCapabilities, StoreState, StoreStatus},
 };
 pub use time_limits::TimeLimits;

@@ -81,6 +81,10 @@ reasons! {
     /// Share one watcher per process, or raise `--max-connections` and `--memory-mb`.
     TooManyListeners    "too_many_listeners"   Overloaded  "too many clients are watching for \
         changes"
+    /// The node is already sending four exports.
+    ///
+    /// Wait for one to finish, or use another node.
+    TooManyExports      "too_many_exports"     Overloaded  "too many exports are in progress"
     /// The server has run out of memory for request bodies and unread responses, or one of the
     /// [shares](../operations/server.md#memory) for subscriptions and waiting commands is full.
     ///

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use kvstore_storage::SnapshotKind;
 use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 
 use super::{
@@ -24,6 +25,7 @@ cases! {
     multi_key_read_omits_only_unneeded_large_values: ["C37"],
     read_each_matches_single_reads: ["C33", "C17"],
     snapshot_does_not_see_later_writes: ["C35"],
+    lasting_snapshot_keeps_its_time: ["C35", "C40"],
 }
 
 async fn empty_store_returns_empty_results(harness: TestStore) -> Result<(), CaseError> {
@@ -366,7 +368,7 @@ async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseEr
 async fn snapshot_does_not_see_later_writes(harness: TestStore) -> Result<(), CaseError> {
     harness.apply(vec![put("a", "1"), put("b", pattern(10_000)), put("c", "3")]).await?;
     let before = harness.get_many(&["a", "b", "c", "d"]).await?;
-    let Some(snapshot) = harness.store.snapshot().await? else { return Ok(()) };
+    let Some(snapshot) = harness.store.snapshot(SnapshotKind::Brief).await? else { return Ok(()) };
     let all = [key_of("a")?, key_of("b")?, key_of("c")?, key_of("d")?];
     ensure_eq!(snapshot.read_many(&all[..1]).await?.value, before[..1].to_vec(), "the first read");
     harness.apply(vec![put("a", "5"), put("b", "6"), delete("c"), put("d", "7")]).await?;
@@ -375,5 +377,28 @@ async fn snapshot_does_not_see_later_writes(harness: TestStore) -> Result<(), Ca
     let page = snapshot.read_range(&RangeQuery::of(KeyRange::prefix(""))).await?.value;
     let listed: Vec<_> = page.entries.into_iter().map(|entry| entry.key).collect();
     ensure_eq!(listed, all[..3].to_vec(), "the keys of a page");
+    Ok(())
+}
+
+async fn lasting_snapshot_keeps_its_time(harness: TestStore) -> Result<(), CaseError> {
+    let large = pattern(100_000);
+    let items = vec![put_ttl("a", "1", 5), put_ttl("b", "2", 100), put_ttl("c", large, 100)];
+    harness.apply(items).await?;
+    harness.advance(10);
+    let before = harness.get_many(&["a", "b", "c"]).await?;
+    let Some(snapshot) = harness.store.snapshot(SnapshotKind::Lasting).await? else {
+        return Ok(());
+    };
+    ensure_eq!(snapshot.time(), Some(harness.now()), "the time of the snapshot");
+
+    harness.advance(1_000);
+    harness.apply(vec![put("a", "3"), put("b", "4")]).await?;
+    ensure_eq!(harness.get("c").await?, None, "other reads must see the expiry");
+
+    let all = [key_of("a")?, key_of("b")?, key_of("c")?];
+    ensure_eq!(snapshot.read_many(&all).await?.value, before, "a read after the expiry");
+    let scan = RangeQuery { projection: Projection::Full, ..RangeQuery::of(KeyRange::all()) };
+    let page = snapshot.read_range(&scan).await?.value;
+    ensure_eq!(page.entries, Vec::from_iter(before.into_iter().flatten()), "a page");
     Ok(())
 }

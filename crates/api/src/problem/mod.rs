@@ -187,6 +187,12 @@ impl ApiProblem {
         (status, serde_json::to_string(&document).unwrap_or_default())
     }
 
+    /// Returns the JSON of a read's problem, for a response whose status has already been sent.
+    pub(crate) fn to_json(&self, request_id: &str) -> String {
+        let is_write = false;
+        self.document(request_id, is_write).1
+    }
+
     /// Serializes a complete HTTP response for a connection that is being closed before a full
     /// request was received.
     pub(crate) fn into_bytes(self) -> Vec<u8> {

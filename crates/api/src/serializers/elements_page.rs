@@ -8,7 +8,17 @@ use super::entry::write_escaped;
 
 /// Returns the JSON of a page in chunks, so that a large element can be streamed.
 pub(crate) fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> + use<> {
-    let mut out = document_start(key, page.kind.name(), page.length);
+    page_after(b"{".to_vec(), key, page)
+}
+
+/// Like [`page_document`], but continues `start`, which has the opening brace and any other fields.
+pub(crate) fn page_after(
+    start: Vec<u8>,
+    key: &Key,
+    page: &ElementsPage,
+) -> impl Iterator<Item = Bytes> + use<> {
+    let mut out = start;
+    write_common_fields(&mut out, key, page.kind.name(), page.length);
     out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());
     if let Some(last_id) = page.last_id.as_deref() {
         let last_id = serde_json::Value::from(last_id);
@@ -39,8 +49,13 @@ pub(crate) fn length_document(key: &Key, kind: CollectionKind, length: u64) -> V
 
 /// Returns the fields that both responses start with, without the closing brace.
 fn document_start(key: &Key, type_name: &str, length: u64) -> Vec<u8> {
-    let mut out = b"{\"key\":\"".to_vec();
-    write_escaped(&mut out, key.as_str());
-    out.extend_from_slice(format!("\",\"type\":\"{type_name}\",\"length\":{length}").as_bytes());
+    let mut out = b"{".to_vec();
+    write_common_fields(&mut out, key, type_name, length);
     out
+}
+
+fn write_common_fields(out: &mut Vec<u8>, key: &Key, type_name: &str, length: u64) {
+    out.extend_from_slice(b"\"key\":\"");
+    write_escaped(out, key.as_str());
+    out.extend_from_slice(format!("\",\"type\":\"{type_name}\",\"length\":{length}").as_bytes());
 }

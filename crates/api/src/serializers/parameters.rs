@@ -175,6 +175,20 @@ pub(crate) struct RangeOptions {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
+pub(crate) struct ExportOptions {
+    /// The first key of the range, inclusive.
+    #[param(max_length = 255, pattern = r"^[^\x00]*$", required = false, nullable = false)]
+    start: Option<String>,
+    /// The last key of the range, inclusive.
+    #[param(max_length = 255, pattern = r"^[^\x00]*$", required = false, nullable = false)]
+    end: Option<String>,
+    /// Export only keys that start with this prefix.
+    #[param(required = false, nullable = false)]
+    prefix: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(crate) struct DeleteRangeOptions {
     /// Delete only keys that start with this prefix.
     #[param(min_length = 1, required = false, nullable = false)]

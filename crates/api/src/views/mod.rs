@@ -12,6 +12,7 @@ mod compaction;
 mod delete_range;
 mod delete_value;
 mod elements;
+mod export;
 mod health;
 mod index;
 mod json_documents;
@@ -48,6 +49,7 @@ pub(crate) use self::{
     delete_range::*,
     delete_value::*,
     elements::*,
+    export::*,
     health::*,
     index::*,
     links::*,

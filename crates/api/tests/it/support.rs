@@ -15,7 +15,8 @@ use kvstore_service::{
 };
 use kvstore_storage::{
     BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, ManualClock,
-    NO_LAST_WRITES, NodePresence, Shards, SkippedTime, SpaceClass, StoreSnapshot, TimeLimits,
+    NO_LAST_WRITES, NodePresence, Shards, SkippedTime, SnapshotKind, SpaceClass, StoreSnapshot,
+    TimeLimits,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -452,7 +453,10 @@ impl Store for FaultyStore {
         None
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         Ok(None)
     }
 

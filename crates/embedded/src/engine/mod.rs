@@ -95,6 +95,9 @@ pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
 /// One state of an engine. Its methods block, and fail like those of [`Engine`].
 pub trait EngineSnapshot: Send + Sync {
+    /// Returns the time by which all reads judge expiry.
+    fn time(&self) -> Timestamp;
+
     fn get_many(
         &self,
         keys: &[Key],

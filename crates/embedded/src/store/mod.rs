@@ -16,8 +16,8 @@ use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, BusyKeys, CacheRoom, ChangeFeed, Checkpoint, Clock, ClusterNode,
     CompactionReporter, KeyTurn, LastWrites, Maintenance, NO_CHANGE_FEED, NO_LAST_WRITES,
-    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
-    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
+    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SnapshotKind, SpaceClass,
+    StartedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -136,7 +136,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.read_range(scan, self.writer.time.now()).await
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         self.reads.snapshot(self.writer.time.now()).await
     }
 

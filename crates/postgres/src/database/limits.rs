@@ -35,6 +35,9 @@ pub(crate) const KEY_LOCK_MARGIN_MS: u64 = 200;
 pub(crate) const KEY_LOCK_POLL_MS: u64 = 2;
 /// How long the database allows a session to be idle in a transaction.
 pub(crate) const DATABASE_IDLE_IN_TRANSACTION_MS_MAX: u64 = 5_000;
+/// The same limit for a lasting snapshot, which is idle while its client receives one page. A stalled
+/// client is disconnected much earlier, so this only ends the snapshot of a node that hangs.
+pub(crate) const LASTING_SNAPSHOT_IDLE_MS_MAX: u64 = 600_000;
 /// How long `kvstore migrate` waits for other sessions that are migrating or locking the tables.
 pub(crate) const DATABASE_MIGRATION_WAIT_MS_MAX: u64 = 60_000;
 /// How long a new connection waits for other sessions that are migrating or locking the tables.

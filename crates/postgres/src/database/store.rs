@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use kvstore_storage::{
     BackingStore, BusyKeys, CacheWriteGuard, ClusterNode, Fence, FenceOperation, KeyTurn,
     LastWrites, Maintenance, NodeId, NodePresence, OpenError, RejectionReason, ReservedRead,
-    Shards, SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
-    StoreState, StoreStatus, long_work,
+    Shards, SkippedTime, SnapshotKind, SpaceClass, Store, StoreCapabilities, StoreError,
+    StoreSnapshot, StoreState, StoreStatus, long_work,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -119,7 +119,7 @@ impl PostgresStore {
         Self {
             feed: ChangeFeed::start(pool, budget),
             restorer: Arc::new(Restorer::new(pool, clock, revisions, config.arrival_max)),
-            snapshots: Snapshots::new(pool, multi_key_reader, &range_reader),
+            snapshots: Snapshots::new(pool, clock, multi_key_reader, &range_reader),
             statistics: Arc::new(DatabaseStatistics::new(pool, revisions)),
             fence: FenceTables::new(pool, clock),
             presence: PresenceRows::new(pool),
@@ -276,8 +276,11 @@ impl Store for PostgresStore {
         read_last_writes(&self.pool, keys).await
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        self.snapshots.begin().await
+    async fn snapshot(
+        &self,
+        kind: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.snapshots.begin(kind).await
     }
 
     async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {

@@ -52,7 +52,7 @@ pub(crate) enum TimeSource {
 
 /// The store clock at the time of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ClockReading {
+pub(crate) struct ClockReading {
     pub(super) at: Timestamp,
     /// Entries that had expired by the saved time are permanently expired.
     pub(super) saved: Timestamp,

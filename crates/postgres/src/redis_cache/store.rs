@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use kvstore_storage::{
     BackingStore, BusyKeys, CacheStatus, CacheWriteGuard, ChangeFeed, ClusterNode, KeyTurn,
     LastWrites, Maintenance, NodePresence, OpenError, ReservedRead, Shards, SkippedTime,
-    SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    SnapshotKind, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Mutation, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -127,8 +127,11 @@ impl Store for CachedStore {
         self.backing_store().read_last_writes(keys).await
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        self.backing_store().snapshot().await
+    async fn snapshot(
+        &self,
+        kind: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.backing_store().snapshot(kind).await
     }
 
     async fn write_as(&self, batch: Arc<WriteBatch>, _: SpaceClass) -> Result<Outcome, StoreError> {

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_conformance::START;
 use kvstore_postgres::{PoolingMode, distribute_postgres, open_postgres_with_clock};
-use kvstore_storage::{ManualClock, Store, TimeLimits};
+use kvstore_storage::{ManualClock, SnapshotKind, Store, TimeLimits};
 use kvstore_testkit::{CitusCluster, PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 use kvstore_types::{
     Consistency, Edit, Expiry, FeedQuery, IdempotencyKey, Item, KeyRange, Mutation, Patch,
@@ -212,7 +212,9 @@ impl<'a> Case<'a> {
                 let query =
                     RangeQuery { limit: 5, reverse, projection, ..RangeQuery::of(range.clone()) };
                 node.read_range(&query, consistency).await.expect("a page");
-                if let Some(snapshot) = node.snapshot().await.expect("a snapshot") {
+                if let Some(snapshot) =
+                    node.snapshot(SnapshotKind::Brief).await.expect("a snapshot")
+                {
                     snapshot.read_range(&query).await.expect("a page");
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{Store, TimeLimits};
+use kvstore_storage::{SnapshotKind, Store, TimeLimits};
 use kvstore_types::{Consistency, KeyFilter, KeyRange, Projection, RangeQuery};
 
 use crate::{
@@ -33,7 +33,8 @@ fn scans() -> impl Iterator<Item = RangeQuery> {
 
 /// Reads all pages, checks their keys, and returns their number.
 async fn count_pages(node: &dyn Store, mut scan: RangeQuery, in_snapshot: bool) -> usize {
-    let snapshot = node.snapshot().await.expect("a snapshot").filter(|_| in_snapshot);
+    let snapshot =
+        node.snapshot(SnapshotKind::Brief).await.expect("a snapshot").filter(|_| in_snapshot);
     let (mut keys, mut pages) = (Vec::new(), 0);
     while pages == 0 || scan.after.is_some() {
         let page = match &snapshot {

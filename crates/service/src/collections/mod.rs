@@ -32,9 +32,11 @@ pub(crate) use self::{
         change_feed::{AssembledPage, WatchedDocuments},
         is_hash_head,
         listing::FieldTtlListing,
+        snapshot_listing::{HashListing, is_paged_collection},
     },
     garbage_collector::{
         idle_rounds::{IdleRounds, RoundSummary},
         round_timer::RoundTimer,
     },
+    pagination::read_elements_page,
 };

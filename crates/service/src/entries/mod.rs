@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod delete_range;
 pub(crate) mod delete_value;
 mod direct_writes;
+pub(crate) mod export;
 pub(crate) mod flush_steps;
 pub(crate) mod patch_value;
 pub(crate) mod put_value;

@@ -29,7 +29,7 @@ use crate::{
         load::NodeLoad,
         uploads::Uploads,
     },
-    limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
+    limits::{EXPORTS_MAX, REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     monitoring::backup_tracker::BackupTracker,
     scheduler::Scheduler,
 };
@@ -76,6 +76,7 @@ pub struct Service {
     pub(crate) archive: Option<Arc<dyn ArchiveControl>>,
     pub(crate) others: OtherNodes,
     pub(crate) watcher_permits: Arc<Semaphore>,
+    pub(crate) export_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
     /// The end of the last jump of the clock, in microseconds, if no hash had field TTLs then.
     pub(crate) jump_without_fields: Arc<AtomicI64>,
@@ -114,6 +115,7 @@ impl Service {
             archive: None,
             others: OtherNodes::default(),
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
+            export_permits: Arc::new(Semaphore::new(EXPORTS_MAX)),
             stopping: CancellationToken::new(),
             jump_without_fields: Arc::default(),
             slow_log: Arc::default(),

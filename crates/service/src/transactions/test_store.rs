@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kvstore_storage::{
     BusyKeys, ChangeFeed, ClusterNode, ForwardTopic, ForwardedMerge, ForwardedRequest, KeyTurn,
     LastWrites, Maintenance, MembershipChange, NO_LAST_WRITES, NodePresence, ReservedRead, Shards,
-    SkippedTime, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
-    SystemClock, WriteGate,
+    SkippedTime, SnapshotKind, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
+    StoreStatus, SystemClock, WriteGate,
 };
 use kvstore_types::{
     CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -132,7 +132,10 @@ impl Store for SteppedStore {
         None
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         Ok(None)
     }
 

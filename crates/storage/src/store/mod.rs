@@ -30,8 +30,8 @@ use kvstore_types::{
 
 use crate::{
     BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NodePresence, Shards,
-    SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus, error::StoreError,
-    memory::budget::ReservedRead,
+    SkippedTime, SnapshotKind, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus,
+    error::StoreError, memory::budget::ReservedRead,
 };
 
 /// A callback that receives the value of a key, or `None` if the key is missing, and returns
@@ -138,7 +138,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// Takes a snapshot that is at least as recent as every read that has finished on this node.
     /// Returns `None` if the store cannot provide one.
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError>;
+    async fn snapshot(
+        &self,
+        kind: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError>;
 
     /// Applies a batch and returns once its outcome is durable. Dropping the future withdraws the
     /// batch if it is still queued, but does not cancel a commit that has started. The batch may use

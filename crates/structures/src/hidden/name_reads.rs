@@ -5,18 +5,17 @@ use futures_util::future::try_join_all;
 use kvstore_storage::{RejectionReason, Store, StoreError};
 use kvstore_types::{Consistency, Entry, Key, Projection, redis_names::is_shortened};
 
-use super::{long_names::LongName, part_keys::name_record_key};
+use super::{long_names::LongName, part_keys::name_record_key, visible_page::PageSource};
 use crate::limits::NAMES_PER_READ_MAX;
 
 /// Returns the original names of the leading keys of `keys`, with `None` for a key that is not
 /// shortened or has no record. The result covers at least one key, but is shorter than `keys` if
 /// one read cannot fetch all records. The caller must then ask again for the remaining keys.
 pub async fn read_names(
-    store: &dyn Store,
+    source: PageSource<'_>,
     keys: &[Key],
-    consistency: Consistency,
 ) -> Result<Vec<Option<Bytes>>, StoreError> {
-    let mut records = read_first_records(store, keys, consistency).await?.into_iter();
+    let mut records = read_first_records(source, keys).await?.into_iter();
 
     let mut names = Vec::new();
     for key in keys {
@@ -35,9 +34,8 @@ pub async fn read_names(
 
 /// Reads the records of the first shortened keys. If they need too much memory, it reads fewer.
 async fn read_first_records(
-    store: &dyn Store,
+    source: PageSource<'_>,
     keys: &[Key],
-    consistency: Consistency,
 ) -> Result<Vec<Option<Entry>>, StoreError> {
     let mut count = NAMES_PER_READ_MAX;
     loop {
@@ -47,7 +45,7 @@ async fn read_first_records(
             return Ok(Vec::new());
         }
 
-        match store.read_many(&record_keys, consistency).await {
+        match source.read_many(&record_keys).await {
             Err(error) if count > 1 && needs_too_much_memory(&error) => {
                 count = record_keys.len().div_ceil(4)
             }

@@ -6,7 +6,9 @@
 //! separately, so the parts are never scanned.
 
 use kvstore_storage::{ReservedRead, Store, StoreError, StoreSnapshot};
-use kvstore_types::{Consistency, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::{
+    Consistency, Entry, Key, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX,
+};
 
 use super::{
     messages,
@@ -28,6 +30,18 @@ impl PageSource<'_> {
             Self::Store(store, consistency) => store.read_range(query, consistency).await,
             Self::Retained(store) => store.read_retained_range(query).await,
             Self::Snapshot(snapshot) => snapshot.read_range(query).await,
+        }
+    }
+
+    /// Reads entries that never expire.
+    pub(super) async fn read_many(
+        self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        match self {
+            Self::Store(store, consistency) => store.read_many(keys, consistency).await,
+            Self::Retained(store) => store.read_many(keys, Consistency::Linearizable).await,
+            Self::Snapshot(snapshot) => snapshot.read_many(keys).await,
         }
     }
 

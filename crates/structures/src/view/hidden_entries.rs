@@ -13,7 +13,7 @@ use super::{
     slots::{PendingWrite, ReadDependency},
 };
 use crate::{
-    Audience, Channel, FunctionLibraries, LibrariesDigest, LongName, Permission,
+    Audience, Channel, FunctionLibraries, LibrariesDigest, LongName, PageSource, Permission,
     formats::value::TransactionValue,
     hidden::{
         messages,
@@ -89,7 +89,8 @@ impl TransactionView {
     /// Like [`read_names`], but includes the names of pending writes.
     pub fn original_names(&mut self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ViewError> {
         let store = Arc::clone(self.reader.store());
-        let stored = self.reader.wait_for(read_names(&*store, keys, Consistency::Linearizable))?;
+        let source = PageSource::Store(&*store, Consistency::Linearizable);
+        let stored = self.reader.wait_for(read_names(source, keys))?;
         let pending = keys.iter().map(|key| self.long_names.get(key).map(LongName::name));
         Ok(stored.into_iter().zip(pending).map(|(stored, pending)| stored.or(pending)).collect())
     }

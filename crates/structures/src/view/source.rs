@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{Budget, Clock, Store, TimeLimits};
+use kvstore_storage::{Budget, Clock, SnapshotKind, Store, StoreSnapshot, TimeLimits};
 use kvstore_types::{Key, Timestamp, limits::READ_KEYS_MAX};
 
 use super::page_cache::shared_pages::SharedPages;
@@ -38,7 +38,9 @@ impl ViewSource {
         caller: &Arc<Caller>,
         keys: &[Key],
     ) -> Result<Option<Box<TransactionView>>, ServiceError> {
-        let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
+        let Some(snapshot) = self.store.snapshot(SnapshotKind::Brief).await? else {
+            return Ok(None);
+        };
         let mut view = Box::new(self.view(caller, keys.len()));
 
         for keys in keys.chunks(READ_KEYS_MAX) {
@@ -51,6 +53,17 @@ impl ViewSource {
 
         view.use_snapshot(snapshot);
         Ok(Some(view))
+    }
+
+    /// Creates a view of a snapshot that its caller keeps. The view has the snapshot's time.
+    #[must_use]
+    pub fn view_of(&self, snapshot: &Arc<dyn StoreSnapshot>) -> TransactionView {
+        let mut view = self.view(Caller::unrestricted(), 1);
+        if let Some(time) = snapshot.time() {
+            view.now = time;
+        }
+        view.use_snapshot(Arc::clone(snapshot));
+        view
     }
 
     /// Returns the store clock, which determines when entries expire. If the store clock has not

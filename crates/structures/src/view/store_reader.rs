@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvstore_storage::{
-    Budget, RejectionReason, ReservedRead, StartedRead, Store, StoreError, StoreSnapshot,
-    reserve_for_entry,
+    Budget, RejectionReason, ReservedRead, SnapshotKind, StartedRead, Store, StoreError,
+    StoreSnapshot, reserve_for_entry,
 };
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
@@ -129,7 +129,7 @@ impl StoreReader {
             if !has_passed_barrier {
                 store.pass_read_barrier().await?;
             }
-            store.snapshot().await
+            store.snapshot(SnapshotKind::Brief).await
         })?;
         Ok(self.has_snapshot())
     }

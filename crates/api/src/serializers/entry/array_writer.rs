@@ -8,7 +8,7 @@ use kvstore_types::Entry;
 use super::{
     element::{ArrayElement, PUT_CHANGE_PREFIX},
     fields::{estimated_size, write_after_value, write_before_value},
-    value::{JsonValueEncoding, SEGMENT_BYTES, encoding, write_segment},
+    value::{JsonValueEncoding, SEGMENT_BYTES, encoding, one_line_encoding, write_segment},
 };
 
 /// The approximate chunk size. A response up to this size is sent as a single buffer.
@@ -79,9 +79,14 @@ impl ArrayWriter {
 
         out.extend_from_slice(separator);
         match element {
-            ArrayElement::Entry(entry) if is_large(&entry) => start_large_entry(out, b"{", entry),
+            ArrayElement::Entry(entry) if is_large(&entry) => {
+                start_large_entry(out, b"{", entry, encoding)
+            }
+            ArrayElement::OneLineEntry(entry) if is_large(&entry) => {
+                start_large_entry(out, b"{", entry, one_line_encoding)
+            }
             ArrayElement::Put(entry) if is_large(&entry) => {
-                start_large_entry(out, PUT_CHANGE_PREFIX, entry)
+                start_large_entry(out, PUT_CHANGE_PREFIX, entry, encoding)
             }
             small => {
                 small.write(out);
@@ -96,8 +101,13 @@ fn is_large(entry: &Entry) -> bool {
 }
 
 /// Writes `prefix` and the part of an entry that precedes its value.
-fn start_large_entry(out: &mut Vec<u8>, prefix: &[u8], entry: Entry) -> Position {
-    let encoding = encoding(&entry);
+fn start_large_entry(
+    out: &mut Vec<u8>,
+    prefix: &[u8],
+    entry: Entry,
+    encoding_of: fn(&Entry) -> Option<JsonValueEncoding>,
+) -> Position {
+    let encoding = encoding_of(&entry);
     out.extend_from_slice(prefix);
     write_before_value(out, &entry, encoding);
 

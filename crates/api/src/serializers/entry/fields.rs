@@ -21,7 +21,7 @@ const MEDIA_TYPE_OVERHEAD_BYTES: usize = 24;
 /// Appends a complete entry.
 pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.push(b'{');
-    write_fields(out, entry);
+    write_fields(out, entry, encoding(entry));
 }
 
 /// Returns whether an entry's value is only the head of a collection whose elements are stored
@@ -31,8 +31,7 @@ pub(crate) fn is_paged_collection(entry: &Entry) -> bool {
 }
 
 /// Appends an entry without its opening brace.
-pub(super) fn write_fields(out: &mut Vec<u8>, entry: &Entry) {
-    let encoding = encoding(entry);
+pub(super) fn write_fields(out: &mut Vec<u8>, entry: &Entry, encoding: Option<JsonValueEncoding>) {
     write_before_value(out, entry, encoding);
 
     if let (Some(value), Some(encoding)) = (&entry.value, encoding) {

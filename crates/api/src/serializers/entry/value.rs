@@ -29,6 +29,17 @@ pub(super) fn encoding(entry: &Entry) -> Option<JsonValueEncoding> {
     })
 }
 
+/// Like [`encoding`], but uses base64 for a JSON document that contains a line break.
+pub(super) fn one_line_encoding(entry: &Entry) -> Option<JsonValueEncoding> {
+    let value = entry.value.as_deref()?;
+    match encoding(entry)? {
+        JsonValueEncoding::Json if value.contains(&b'\n') || value.contains(&b'\r') => {
+            Some(JsonValueEncoding::Base64)
+        }
+        other => Some(other),
+    }
+}
+
 /// Appends the segment of `value` that starts at `from`, and returns the offset of the next
 /// segment.
 pub(super) fn write_segment(

@@ -14,8 +14,8 @@ use http::header;
 use kvstore_service::{DelimitedPage, DelimitedQuery, ReadRangeResult};
 use kvstore_types::{Consistency, Projection, RangeQuery};
 
-pub(super) use self::page::write_cursor_fields;
 use self::page::{PageContents, count_response, page_response, redis_names_field};
+pub(super) use self::page::{names_field, write_cursor_fields};
 use super::{range_parameters::range_query, read_value::consistency};
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};

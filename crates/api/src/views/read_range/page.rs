@@ -4,6 +4,7 @@
 //! cut a page short, and the next page then continues after the last entry that remains.
 
 use axum_core::body::Body;
+use bytes::Bytes;
 use http::StatusCode;
 use kvstore_service::{PreviewPage, Reservation};
 use kvstore_types::{Entry, Key, Page, escape};
@@ -121,8 +122,11 @@ pub(super) async fn redis_names_field(
     api: &RequestContext<'_>,
     page: &mut Page,
 ) -> Result<Vec<u8>, ApiProblem> {
-    let names = api.session.names_on_page(page).await?;
+    Ok(names_field(&api.session.names_on_page(page).await?))
+}
 
+/// Returns the field `redis_names` with its leading comma.
+pub(crate) fn names_field(names: &[(Key, Bytes)]) -> Vec<u8> {
     let mut out = b",\"redis_names\":{".to_vec();
     for (index, (key, name)) in names.iter().enumerate() {
         out.extend_from_slice(if index > 0 { b",\"" } else { b"\"" });
@@ -132,7 +136,7 @@ pub(super) async fn redis_names_field(
         out.push(b'"');
     }
     out.push(b'}');
-    Ok(out)
+    out
 }
 
 pub(super) fn count_response(page: &Page) -> Response {

@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
     BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NO_LAST_WRITES,
-    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead,
-    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SnapshotKind, SpaceClass,
+    StartedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -148,7 +148,10 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.reads.read_range(scan, now).await
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         // A snapshot only has to be as recent as the reads that have finished on this node, so it
         // needs no read barrier.
         let now = self.prepare_read(Consistency::Stale).await?;

@@ -31,6 +31,10 @@ struct SnapshotReader {
 
 #[async_trait]
 impl StoreSnapshot for SnapshotReader {
+    fn time(&self) -> Option<Timestamp> {
+        Some(self.snapshot.time())
+    }
+
     async fn read_many(
         &self,
         keys: &[Key],

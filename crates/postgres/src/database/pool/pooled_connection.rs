@@ -41,8 +41,10 @@ use crate::database::{
 };
 
 pub(crate) struct PooledConnection {
-    /// This is `None` only during the drop.
+    /// This is `None` after `detach`, and during the drop.
     object: Option<Object<ConnectionManager>>,
+    /// The connection, once it no longer belongs to the pool.
+    detached: Option<Box<DatabaseConnection>>,
     /// Whether a drop closes the connection, which also rolls back an open transaction.
     must_close: bool,
     /// Set once a commit has been sent. A commit is never canceled, so the connection is then just
@@ -50,7 +52,7 @@ pub(crate) struct PooledConnection {
     is_committing: bool,
     pool: Pool<ConnectionManager>,
     /// Dropped last, so that the next permit holder finds the connection back in the pool.
-    _permit: DatabasePermit,
+    permit: Option<DatabasePermit>,
 }
 
 impl PooledConnection {
@@ -61,11 +63,20 @@ impl PooledConnection {
     ) -> Self {
         Self {
             object: Some(object),
+            detached: None,
             must_close: false,
             is_committing: false,
             pool,
-            _permit: permit,
+            permit: Some(permit),
         }
+    }
+
+    /// Takes the connection out of the pool, which may then open another one. A drop closes it.
+    pub(crate) fn detach(&mut self) {
+        if let Some(object) = self.object.take() {
+            self.detached = Some(Box::new(Object::take(object)));
+        }
+        self.permit = None;
     }
 
     /// Makes `statements` refer to a shard of this connection's worker, and prepares them if necessary.
@@ -171,7 +182,8 @@ impl std::ops::Deref for PooledConnection {
 
     #[expect(clippy::expect_used, reason = "the inner connection is only removed on drop")]
     fn deref(&self) -> &DatabaseConnection {
-        self.object.as_ref().expect("the inner connection exists until drop")
+        let connection = self.object.as_deref().or(self.detached.as_deref());
+        connection.expect("the inner connection exists until drop")
     }
 }
 
@@ -181,8 +193,11 @@ impl Drop for PooledConnection {
             return;
         }
 
-        let Some(object) = self.object.take() else { return };
-        let connection = Object::take(object);
+        let connection = match (self.object.take(), self.detached.take()) {
+            (Some(object), _) => Object::take(object),
+            (None, Some(detached)) => *detached,
+            (None, None) => return,
+        };
         if self.is_committing {
             return connection.task.abort();
         }

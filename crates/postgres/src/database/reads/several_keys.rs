@@ -31,15 +31,24 @@ use crate::database::{
     },
     rows::{self, ENTRY_CLOCK, ENTRY_VALUE, bigint},
     statements::{SqlQuery, Statements},
-    store_clock::PostgresStoreClock,
+    store_clock::{ClockReading, PostgresStoreClock},
 };
 
 /// Where the queries of a read run.
 pub(crate) enum ReadSource<'a> {
     /// On any connection from the pool.
     Pool,
-    /// In the open transaction of a snapshot.
-    Snapshot(&'a mut PooledConnection),
+    /// In the open transaction of a snapshot, which has a `time` if it is a lasting one.
+    Snapshot { pooled: &'a mut PooledConnection, time: Option<ClockReading> },
+}
+
+impl ReadSource<'_> {
+    const fn fixed_time(&self) -> Option<ClockReading> {
+        match self {
+            Self::Pool => None,
+            Self::Snapshot { time, .. } => *time,
+        }
+    }
 }
 
 /// The rows of a read, without those of missing keys.
@@ -101,7 +110,8 @@ impl MultiKeyReader {
             let rows = self
                 .query_in(&mut source, |statements| &statements.read_small, &[&names, &inline_max])
                 .await?;
-            let ClassifiedRows { mut live, just_expired, unverified } = self.classify_rows(rows)?;
+            let ClassifiedRows { mut live, just_expired, unverified } =
+                self.classify_rows(rows, source.fixed_time())?;
             let needed = keys.iter().take(value_count).chain(&unverified);
             let unread = keys_without_values(needed, &live);
 
@@ -136,7 +146,7 @@ impl MultiKeyReader {
             ReadSource::Pool => {
                 retried!(self.pool, pooled => pooled.query(statement(&pooled.statements), parameters))
             }
-            ReadSource::Snapshot(pooled) => {
+            ReadSource::Snapshot { pooled, .. } => {
                 let result =
                     with_response_timeout(pooled.query(statement(&pooled.statements), parameters))
                         .await;
@@ -146,7 +156,11 @@ impl MultiKeyReader {
     }
 
     /// Separates rows into live entries and recently expired keys.
-    fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
+    fn classify_rows(
+        &self,
+        rows: Vec<Row>,
+        fixed_time: Option<ClockReading>,
+    ) -> Result<ClassifiedRows, StoreError> {
         // Use one time for all rows, which is not earlier than the time at which any of them was
         // read. A database clock of 0 gives a lower bound to start from.
         let mut now = self.clock.at(0);
@@ -160,7 +174,7 @@ impl MultiKeyReader {
         for row in rows {
             let key = rows::key(&row)?;
             let stored = rows::stored(&row)?;
-            match visibility_of(&stored, now) {
+            match visibility_of(&stored, fixed_time.unwrap_or(now)) {
                 RowVisibility::Live => {
                     if rows::needs_value(&row, &stored.header)? {
                         unverified.push(key.clone());
@@ -169,6 +183,7 @@ impl MultiKeyReader {
                     live.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
                 }
                 RowVisibility::Missing => {}
+                RowVisibility::JustExpired if fixed_time.is_some() => {}
                 RowVisibility::JustExpired => just_expired.add(key, &stored.header),
             }
         }

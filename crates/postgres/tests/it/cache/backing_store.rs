@@ -16,8 +16,8 @@ use kvstore_embedded::open_memory;
 use kvstore_storage::{
     BackingStore, BusyKeys, CacheWriteGuard, ChangeFeed, Clock, ClusterNode, FIRST_EPOCH, Fence,
     FenceAgreement, FenceNode, FenceOperation, KeyTurn, LastWrites, Maintenance, ManualClock,
-    NO_LAST_WRITES, NodeId, NodePresence, ReservedRead, Shards, SkippedTime, SpaceClass, Store,
-    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
+    NO_LAST_WRITES, NodeId, NodePresence, ReservedRead, Shards, SkippedTime, SnapshotKind,
+    SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -253,7 +253,10 @@ impl Store for MemoryBackingStore {
         None
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         Ok(None)
     }
 

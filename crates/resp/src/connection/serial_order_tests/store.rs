@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use futures_util::future::Either;
 use kvstore_storage::{
     Budget, BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, NO_LAST_WRITES,
-    NodePresence, ReservedRead, Shards, SkippedTime, SpaceClass, StartedRead, Store,
+    NodePresence, ReservedRead, Shards, SkippedTime, SnapshotKind, SpaceClass, StartedRead, Store,
     StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
@@ -211,7 +211,10 @@ impl Store for PausedStore {
         Ok(self.data.lock().page(query))
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         self.pauses.before_read().await;
         let data = self.data.lock().clone();
         Ok(Some(Arc::new(PausedSnapshot { data, pauses: Arc::clone(&self.pauses) })))
@@ -340,6 +343,10 @@ struct PausedSnapshot {
 
 #[async_trait]
 impl StoreSnapshot for PausedSnapshot {
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
+
     async fn read_many(
         &self,
         keys: &[Key],

@@ -28,10 +28,12 @@ pub(crate) struct AssembledListing {
     pub(crate) shortened_after: Option<Key>,
     /// Whether the page lacks a field or a whole hash that is stored but has expired.
     pub(crate) omits_fields: bool,
+    /// Whether a hash may be from a later moment than the other entries.
+    pub(crate) has_changed_hash: bool,
 }
 
 /// The result of assembling one hash of a listing.
-enum ListedHash {
+pub(super) enum ListedHash {
     /// The entry to list. It is the head if the hash cannot be assembled.
     Entry(VisibleEntry),
     /// All fields have expired, or the hash has been deleted since it was listed.
@@ -67,16 +69,17 @@ impl Service {
         let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
         let mut bytes = 0;
         let mut last_key = None;
-        let mut omits_fields = false;
+        let mut listing = AssembledListing::default();
 
         for entry in std::mem::take(entries) {
             // A page always covers its first key, so that a listing makes progress.
             let may_end_page = last_key.is_some();
             if may_end_page && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
-                return Ok(AssembledListing { shortened_after: last_key, omits_fields });
+                return Ok(AssembledListing { shortened_after: last_key, ..listing });
             }
 
             let key = entry.key.clone();
+            let revision = entry.header.revision;
             let listed = if is_hash_head(&entry) {
                 Box::pin(self.assemble_listed(entry, projection, consistency, form, may_end_page))
                     .await?
@@ -87,20 +90,24 @@ impl Service {
             match listed {
                 ListedHash::Entry(visible) => {
                     bytes += visible.entry.value.as_ref().map_or(0, Bytes::len);
-                    omits_fields |= visible.omits_fields;
+                    listing.omits_fields |= visible.omits_fields;
+                    listing.has_changed_hash |= visible.entry.header.revision != revision;
                     entries.push(visible.entry);
                 }
-                ListedHash::Deleted => omits_fields = true,
+                ListedHash::Deleted => {
+                    listing.omits_fields = true;
+                    listing.has_changed_hash = true;
+                }
                 ListedHash::Postponed => {
-                    return Ok(AssembledListing { shortened_after: last_key, omits_fields });
+                    return Ok(AssembledListing { shortened_after: last_key, ..listing });
                 }
             }
             last_key = Some(key);
         }
-        Ok(AssembledListing { shortened_after: None, omits_fields })
+        Ok(listing)
     }
 
-    /// Assembles one hash of a listing, and decides how the listing continues if that fails.
+    /// Assembles one hash of a listing.
     async fn assemble_listed(
         &self,
         head: Entry,
@@ -117,12 +124,20 @@ impl Service {
                 self.document_unless_field_ttls(head.clone(), projection, consistency).await
             }
         };
-        let error = match read {
-            Ok(Some(document)) => return Ok(ListedHash::Entry(document)),
-            Ok(None) => return Ok(ListedHash::Deleted),
-            Err(error) => error,
-        };
+        match read {
+            Ok(Some(document)) => Ok(ListedHash::Entry(document)),
+            Ok(None) => Ok(ListedHash::Deleted),
+            Err(error) => self.listed_after_failure(head, error, may_end_page),
+        }
+    }
 
+    /// Decides how a listing continues after it has failed to assemble a hash.
+    pub(super) fn listed_after_failure(
+        &self,
+        head: Entry,
+        error: ServiceError,
+        may_end_page: bool,
+    ) -> Result<ListedHash, ServiceError> {
         // An inline head would show its expired fields.
         let is_listable =
             !matches!(self.head_expiry(&head), HeadExpiry::SomeFields | HeadExpiry::AllFields);

@@ -11,7 +11,7 @@
 //!
 //! This file assembles one hash. If its head has changed in the meantime, the hash's current state
 //! is read from a snapshot, and the result is `None` if the key no longer exists. `listing.rs` and
-//! `change_feed.rs` assemble the hashes of a whole page.
+//! `change_feed.rs` assemble the hashes of a whole page, and `snapshot_listing.rs` those of a snapshot.
 //!
 //! Reads omit the fields that have expired (`live_read.rs`). Only the change feed keeps them, because
 //! it reports what each write has stored.
@@ -20,6 +20,7 @@ pub(super) mod change_feed;
 mod field_ttl_listing;
 pub(super) mod listing;
 mod live_read;
+pub(super) mod snapshot_listing;
 
 use std::sync::Arc;
 

@@ -56,7 +56,7 @@ impl Session<'_> {
 }
 
 /// Reads one page of elements or of consumer groups, starting at a cursor.
-pub(super) fn read_elements_page(
+pub(crate) fn read_elements_page(
     view: &mut TransactionView,
     key: &Key,
     query: &ElementsQuery,

@@ -1,15 +1,21 @@
 //! Reads one page of a key range.
+//!
+//! The fields of a large hash are read after the page. If the hash has changed in between, the whole
+//! page is read again from a snapshot, which costs more than the first attempt.
 
 pub(crate) mod delimited;
-mod names;
+pub(crate) mod names;
 mod prefix_cursor;
 pub(crate) mod previews;
 
-use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_structures::{Permission, ServiceError, read_page};
+use kvstore_storage::{Reservation, ReservedRead, SnapshotKind};
+use kvstore_structures::{PageSource, Permission, ServiceError, read_page, read_page_from};
 use kvstore_types::{Consistency, Page, Projection, RangeQuery};
 
-use crate::{Session, collections::FieldTtlListing};
+use crate::{
+    ReadPool, Session,
+    collections::{FieldTtlListing, HashListing},
+};
 
 /// A page and its memory reservation.
 #[derive(Debug)]
@@ -72,6 +78,35 @@ impl Session<'_> {
         let assembled =
             self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
         page.next = assembled.shortened_after.or(page.next);
-        Ok(ReadRangeResult { page, omits_fields: assembled.omits_fields, reservation })
+        let read = ReadRangeResult { page, omits_fields: assembled.omits_fields, reservation };
+        if !assembled.has_changed_hash || !self.has_common_snapshot() {
+            return Ok(read);
+        }
+
+        let listing = HashListing { projection: scan.projection, form, consistency };
+        Box::pin(self.repeat_in_snapshot(read, scan, listing)).await
+    }
+
+    /// Replaces a page whose entries are from different moments, unless the store has no snapshots.
+    async fn repeat_in_snapshot(
+        &self,
+        first_read: ReadRangeResult,
+        scan: &RangeQuery,
+        listing: HashListing,
+    ) -> Result<ReadRangeResult, ServiceError> {
+        // A database ends a snapshot that is idle while it waits for a thread.
+        let thread = self.read_thread(ReadPool::Parts).await?;
+        let Some(snapshot) = self.store.snapshot(SnapshotKind::Brief).await? else {
+            return Ok(first_read);
+        };
+        drop(first_read);
+
+        let ReservedRead { value: page, reservation } =
+            read_page_from(PageSource::Snapshot(&*snapshot), scan).await?;
+        let mut assembled = self.assemble_in_snapshot(thread, snapshot, page, listing).await?;
+        self.confirm_expired_fields(&mut assembled, listing).await?;
+
+        let omits_fields = assembled.omits_fields;
+        Ok(ReadRangeResult { page: assembled.page, omits_fields, reservation })
     }
 }

@@ -1,6 +1,6 @@
 //! Loads the keys that a read without locks names in advance.
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{SnapshotKind, StoreError};
 use kvstore_structures::{ReadBarrier, ServiceError, TransactionView};
 use kvstore_types::{Consistency, Key, Projection, limits::READ_KEYS_MAX};
 use smallvec::SmallVec;
@@ -126,7 +126,7 @@ impl Session<'_> {
         if consistency == Consistency::Linearizable {
             self.store.pass_read_barrier().await?;
         }
-        let snapshot = self.store.snapshot().await?;
+        let snapshot = self.store.snapshot(SnapshotKind::Brief).await?;
 
         let mut unread = &keys.all[..];
         let mut value_count = keys.value_count;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, StoreSnapshot};
 use kvstore_structures::{
     Caller, Interruption, ReadBarrier, ServiceError, TransactionView, ViewError,
 };
@@ -65,7 +65,31 @@ impl Service {
         result.ok_or(RejectionReason::Contention)?
     }
 
-    pub(super) async fn read_thread(&self, pool: ReadPool) -> Result<ThreadPermit, ServiceError> {
+    /// Reads the collection of `head` from the snapshot that `head` is from. This blocks, so the caller
+    /// must be on a thread.
+    pub(crate) fn read_blocking<T>(
+        &self,
+        snapshot: &Arc<dyn StoreSnapshot>,
+        head: &Entry,
+        read: impl FnOnce(&mut TransactionView) -> Result<T, ViewError>,
+    ) -> Result<SnapshotRead<T>, ServiceError> {
+        let mut view = self.scheduler.views.view_of(snapshot);
+        if head.value.is_some() {
+            view.insert(&head.key, Some(head.clone()));
+        } else {
+            view.advance_time(head.header.updated_at);
+        }
+        view.begin_read();
+        view.set_runtime(Some(Handle::current()));
+
+        let result = read(&mut view);
+        if let Some(Interruption::ReadFailed(error)) = view.take_interruption() {
+            return Err(error);
+        }
+        Ok(SnapshotRead { result: result?, needs_commit: view.needs_commit() })
+    }
+
+    pub(crate) async fn read_thread(&self, pool: ReadPool) -> Result<ThreadPermit, ServiceError> {
         let threads = &self.scheduler.state.threads;
         let pool = match pool {
             ReadPool::Heavy => &threads.heavy_reads,
@@ -75,6 +99,13 @@ impl Service {
         };
         pool.acquire(Instant::now() + self.limits().time.lock_wait).await
     }
+}
+
+/// The result of [`Service::read_blocking`].
+pub(crate) struct SnapshotRead<T> {
+    pub(crate) result: T,
+    /// Whether the read has met an expired field, and only a transaction can confirm that expiry.
+    pub(crate) needs_commit: bool,
 }
 
 /// The result of a read on a thread, with the view and the closure that were moved there.

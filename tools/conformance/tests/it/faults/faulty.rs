@@ -14,8 +14,8 @@ use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
     Budget, BusyKeys, ChangeFeed, ClusterNode, KeyTurn, LastWrites, Maintenance, ManualClock,
-    NO_LAST_WRITES, NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SpaceClass,
-    Store, StoreError, StoreSnapshot, StoreStatus,
+    NO_LAST_WRITES, NodePresence, RejectionReason, ReservedRead, Shards, SkippedTime, SnapshotKind,
+    SpaceClass, Store, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
@@ -419,7 +419,10 @@ impl Store for StoreWithFault {
         None
     }
 
-    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+    async fn snapshot(
+        &self,
+        _: SnapshotKind,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
         Ok(None)
     }
 

@@ -62,6 +62,10 @@ self_cell::self_cell!(
 );
 
 impl EngineSnapshot for OwnedSnapshot {
+    fn time(&self) -> Timestamp {
+        self.borrow_dependent().time()
+    }
+
     fn get_many(
         &self,
         keys: &[Key],

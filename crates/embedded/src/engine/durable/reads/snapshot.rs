@@ -116,7 +116,7 @@ fn lock_dirty_queue(dirty: &DirtyData, tier: ReadTier) -> Result<LockedQueue<'_>
 /// Returns whether to write back the dirty changes instead of sorting them into an overlay.
 fn should_write_back(queue: &DirtyQueue, scope: ViewScope<'_>) -> bool {
     match scope {
-        // Such a view can live for seconds, so it should not keep dirty values in memory.
+        // Such a view can live as long as an export, so it should not keep dirty values in memory.
         ViewScope::AnyRead => true,
         ViewScope::Scan(_) if queue.change_count() <= SCAN_DIRTY_CHANGES_MAX => false,
         ViewScope::Scan(_) => {
@@ -138,6 +138,10 @@ fn needed_changes<'a>(
 }
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
+    fn time(&self) -> Timestamp {
+        self.now
+    }
+
     fn get_many(
         &self,
         keys: &[Key],

@@ -31,7 +31,7 @@ use crate::database::{
         ConnectionPool, connection::with_response_timeout, pooled_connection::PooledConnection,
     },
     revisions::RevisionSequence,
-    store_clock::PostgresStoreClock,
+    store_clock::{ClockReading, PostgresStoreClock},
 };
 
 enum PageAttempt {
@@ -178,28 +178,41 @@ impl RangeReader {
         Ok(builder)
     }
 
-    /// Reads a page with one statement in a snapshot's transaction, without its large values.
+    /// Reads a page in a snapshot's transaction. A lasting snapshot has a `time`.
     pub(super) async fn read_in_snapshot(
         &self,
         pooled: &mut PooledConnection,
         scan: &RangeQuery,
+        time: Option<ClockReading>,
     ) -> Result<ReservedRead<Page>, QueryError> {
         let mut builder = PageBuilder::new(scan, &self.budget, self.pool.time_limits().scan);
+        if let Some(time) = time {
+            builder.judge_expiry_by(time);
+        }
         let query = PageQuery::new(scan, self.pool.time_limits().scan);
-        let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
+        // As in `build_in_one_query`, the values cannot exceed the page's size limit.
+        let share = builder.value_bytes_max() / query.row_limit() as u64;
+        let values = InlineValues::UpTo(match scan.projection {
+            Projection::Full => share,
+            Projection::Header => INLINE_VALUE_BYTES_MAX as u64,
+        });
 
         let result = with_response_timeout(query.send(pooled, values)).await;
         let rows = pooled.check_result(result)?;
         if builder.add(rows, query.row_limit(), &self.clock).await? == PageProgress::NeedsMoreRows {
             builder.end_after_last_examined();
         }
-
-        // A repeated read would see the same snapshot, so a changed key fails the read.
-        match self.confirmer.confirm_expired(builder.just_expired()).await? {
-            Confirmation::AllExpired => Ok(builder.into_page(Revision(0))),
-            Confirmation::Unconfirmed { .. } => {
-                Err(QueryError::Store(RejectionReason::Contention.into()))
-            }
+        builder.read_missing_values(pooled).await?;
+        if time.is_some() {
+            return Ok(builder.into_page(Revision(0)));
         }
+
+        // A repeated read would see the same snapshot, so a changed first key fails the read.
+        let confirmed = match self.confirmer.confirm_expired(builder.just_expired()).await? {
+            Confirmation::AllExpired => Some(builder),
+            Confirmation::Unconfirmed { index } => builder.end_before_expired(index),
+        };
+        let page = confirmed.map(|builder| builder.into_page(Revision(0)));
+        page.ok_or_else(|| QueryError::Store(RejectionReason::Contention.into()))
     }
 }

@@ -19,7 +19,7 @@ use crate::database::{
     pool::pooled_connection::PooledConnection,
     reads::single_key::KeyReader,
     rows::{self, ENTRY_VALUE, StoredRow},
-    store_clock::PostgresStoreClock,
+    store_clock::{ClockReading, PostgresStoreClock},
 };
 
 /// The time limit cannot end a scan before it has examined this many rows. The first queries of a
@@ -67,6 +67,11 @@ impl PageBuilder {
             last_examined: None,
             next_page_after: None,
         }
+    }
+
+    /// Makes the page judge expiry by `time` instead of the time of its first query.
+    pub(super) const fn judge_expiry_by(&mut self, time: ClockReading) {
+        self.expiry.set_now(time);
     }
 
     /// Adds the result of a query for `requested` rows, up to the first row that does not fit.
@@ -190,6 +195,17 @@ impl PageBuilder {
     pub(super) fn has_values(&self) -> bool {
         self.projection == Projection::Header
             || self.entries.iter().all(|entry| entry.value.is_some())
+    }
+
+    /// Reads the required values that the page still lacks, in the transaction of a snapshot.
+    pub(super) async fn read_missing_values(
+        &mut self,
+        pooled: &mut PooledConnection,
+    ) -> Result<(), QueryError> {
+        if self.has_values() {
+            return Ok(());
+        }
+        page_values::read_missing_values(pooled, &mut self.entries).await
     }
 
     /// Reads the values of the entries, and ends the transaction in which their headers were read.

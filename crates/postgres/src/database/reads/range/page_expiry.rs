@@ -38,6 +38,10 @@ impl PageExpiry {
         }
     }
 
+    pub(super) const fn set_now(&mut self, now: ClockReading) {
+        self.now = Some(now);
+    }
+
     /// Returns the single time against which all rows of the page are checked for expiry. The first
     /// query that returns a row with an expiry time determines this time, which is the latest clock
     /// reading in that result.

@@ -53,6 +53,23 @@ pub(super) async fn read_values_and_commit(
     long_work::run(|| is_long, async { add_values(entries, &rows, is_distributed) }).await
 }
 
+/// Reads the values of the entries that have none, and leaves the transaction open.
+pub(super) async fn read_missing_values(
+    pooled: &mut PooledConnection,
+    entries: &mut [Entry],
+) -> Result<(), QueryError> {
+    let missing = entries.iter().filter(|entry| entry.value.is_none());
+    let names: Vec<_> = missing.map(|entry| entry.key.as_str()).collect();
+    let result =
+        with_response_timeout(pooled.query(&pooled.statements.page_values, &[&names])).await;
+    let rows = pooled.check_result(result)?;
+
+    let missing = entries.iter_mut().filter(|entry| entry.value.is_none());
+    let is_distributed = false;
+    let is_long = rows.len() >= long_work::ITEMS_MIN;
+    long_work::run(|| is_long, async { add_values(missing, &rows, is_distributed) }).await
+}
+
 async fn query_values(
     pooled: &PooledConnection,
     keys: &[&str],
@@ -65,7 +82,11 @@ async fn query_values(
     }
 }
 
-fn add_values(entries: &mut [Entry], rows: &[Row], is_distributed: bool) -> Result<(), QueryError> {
+fn add_values<'a>(
+    entries: impl IntoIterator<Item = &'a mut Entry>,
+    rows: &[Row],
+    is_distributed: bool,
+) -> Result<(), QueryError> {
     let mut values = HashMap::with_capacity(rows.len());
     for row in rows {
         values.insert(rows::column::<&str>(row, rows::KEY)?, row);
