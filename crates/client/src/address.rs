@@ -119,6 +119,12 @@ impl ServerAddress {
         url
     }
 
+    pub(crate) fn export(&self, query: &[(&str, String)]) -> String {
+        let mut url = self.api_url("export");
+        push_query(&mut url, '?', query);
+        url
+    }
+
     pub(crate) fn changes(&self, query: &[(&str, String)]) -> String {
         let mut url = self.api_url("changes");
         push_query(&mut url, '?', query);

@@ -82,7 +82,7 @@ struct WireCollectionHead {
 }
 
 #[derive(Deserialize)]
-struct WireElementsResponse {
+pub(crate) struct WireElementsResponse {
     key: String,
     r#type: CollectionKind,
     length: u64,
@@ -153,7 +153,13 @@ impl Client {
             )));
         }
 
-        Ok(Some(ElementsResponse {
+        Ok(Some(page.into()))
+    }
+}
+
+impl From<WireElementsResponse> for ElementsResponse {
+    fn from(page: WireElementsResponse) -> Self {
+        Self {
             kind: page.r#type,
             length: page.length,
             revision: Revision(page.revision),
@@ -162,6 +168,6 @@ impl Client {
             next_cursor: page.next_cursor,
             groups_cursor: page.groups_cursor,
             groups: page.groups,
-        }))
+        }
     }
 }

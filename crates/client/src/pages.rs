@@ -183,7 +183,7 @@ impl Pages {
 }
 
 impl PageQuery {
-    fn to_pairs(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = Vec::new();
         if let Some(start) = &self.start {
             pairs.push(("start", start.as_str().into()));

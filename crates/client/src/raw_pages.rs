@@ -22,7 +22,6 @@ use crate::{
 pub struct RawPage {
     body: Bytes,
     has_more: bool,
-    sent_at: i64,
 }
 
 #[derive(Deserialize)]
@@ -62,7 +61,7 @@ impl Pages {
 
         self.next = parse_next_page(utf8(&response.body)?)?;
         let has_more = !matches!(self.next, NextPage::End);
-        Ok(Some(RawPage { sent_at: response.sent_at().as_second(), body: response.body, has_more }))
+        Ok(Some(RawPage { body: response.body, has_more }))
     }
 
     /// Requests the next page, with the original Redis names if they are wanted.
@@ -75,6 +74,10 @@ impl Pages {
 }
 
 impl RawPage {
+    pub(crate) const fn new(body: Bytes, has_more: bool) -> Self {
+        Self { body, has_more }
+    }
+
     /// Returns the size of the response body in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
@@ -85,12 +88,6 @@ impl RawPage {
     #[must_use]
     pub const fn has_more(&self) -> bool {
         self.has_more
-    }
-
-    /// Returns when the server sent the page by its own clock, in Unix seconds.
-    #[must_use]
-    pub const fn sent_at(&self) -> i64 {
-        self.sent_at
     }
 
     /// Returns the original Redis name of each shortened key, with binary data

@@ -49,9 +49,7 @@ impl Client {
             self.buffer_response(response, AcceptedStatus::Success)
                 .await?
                 .check_status(AcceptedStatus::Success)?;
-            Err(ClientError::BadAnswer(format!(
-                "expected a backup archive, but got status {status}"
-            )))
+            Err(ClientError::BadAnswer(format!("expected a download, but got status {status}")))
         })
         .await
     }

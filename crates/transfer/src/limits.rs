@@ -60,17 +60,8 @@ pub(crate) const SMALL_HASH_BYTES_MAX: usize = 64 << 10;
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
 /// The maximum number of attempts to export a collection that keeps changing.
 pub(crate) const EXPORT_COLLECTION_ATTEMPTS_MAX: u32 = 3;
-/// The size above which an export to a pipe moves the revisions of its keys to a temporary file.
-pub(crate) const EXPORT_LEDGER_MEMORY_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of keys that an export remembers from the change feed. If more are written, it
-/// lists its range again.
-pub(crate) const EXPORT_WRITTEN_KEYS_MAX: usize = 100_000;
-/// How often an export compares its keys with the server's before it counts an unsettled one as changed.
-pub(crate) const EXPORT_COMPARISONS_MAX: u32 = 5;
-/// The maximum number of keys that such a comparison reads at once.
-pub(crate) const EXPORT_CHECK_READS_MAX: usize = 16;
-/// The number of expiry times that a comparison collects before it asks for the server's time.
-pub(crate) const EXPORT_SUSPECT_DEADLINES_MAX: usize = 10_000;
+/// The maximum number of snapshots that an export starts to read, if the server fails during each.
+pub(crate) const EXPORT_SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
 /// The target size of the values in one reply from Redis. A larger value is fetched separately.
 pub(crate) const REDIS_FETCH_BYTES: usize = 4 << 20;
 /// The maximum number of elements that one request asks Redis for.

@@ -53,7 +53,9 @@ pub fn audit_store(nodes: &[LaunchConfig]) -> Result<ImportOutcome> {
 
     let servers = audit.start(&copies)?;
     let url = &servers.first().context("no nodes")?.1;
-    audit.run(url, &["export", "keys.ndjson"])?;
+    // A database may be sharded, and then has no snapshot.
+    let export: &[&str] = if is_embedded { &["export"] } else { &["export", "--allow-changes"] };
+    audit.run(url, &[export, &["keys.ndjson"]].concat())?;
     audit.run(url, &["import", "keys.ndjson"])?;
     for (mut process, _) in servers {
         process.signal(crate::supervisor::Signal::TERM)?;
@@ -74,7 +76,7 @@ pub fn audit_store(nodes: &[LaunchConfig]) -> Result<ImportOutcome> {
         let mut urls = servers.iter().map(|(_, url)| url).cycle();
         retry(|| audit.run(urls.next().context("no nodes")?, &["archive", "snapshot"]))?;
     }
-    audit.run(url, &["export", "--with-metadata", "metadata.ndjson"])?;
+    audit.run(url, &[export, &["--with-metadata", "metadata.ndjson"]].concat())?;
     drop(servers);
 
     let new_server = LaunchConfig::new(&first.binary, dir.path(), "new")?;

@@ -32,9 +32,9 @@ const INTERNAL_SERVER_ERROR: u16 = 500;
 /// value has `"encoding": "base64"`. So does a JSON document with a line break, even just a final
 /// one, unless you pass `--compact`.
 ///
-/// Exit code 0 means that the output has all data of the range as it was at one moment. If a key has
-/// changed since it was read, or if the format cannot hold some data, the command keeps the output
-/// and exits with 2.
+/// The export reads one snapshot of the store, so other programs can keep writing. Exit code 0 means
+/// that the output has all data of the range as it was at that moment. If the format cannot hold some
+/// data, the command keeps the output and exits with 2.
 ///
 /// Lists, sets, sorted sets and streams that have grown past 128 elements or 4 KiB are exported
 /// last, as lines with an `append` field. CSV cannot hold these large collections, so a CSV export
@@ -69,7 +69,7 @@ pub(super) struct ExportCommand {
     #[arg(long, value_name = "FORMAT", default_value = "ndjson")]
     format: ExportFormatArg,
 
-    /// Write a CSV column for each field of the JSON values, which requires reading the range twice
+    /// Write a CSV column for each field of the JSON values
     ///
     /// Only the first 1,000 field names in the export get a column. The `kv:value` column holds
     /// values that are not JSON objects. A JSON object is also written to `kv:value` in full if one
@@ -100,21 +100,22 @@ pub(super) struct ExportCommand {
     /// Skip and list corrupt or unreadable data, keep the rest, and exit with 2
     ///
     /// The export lists each key, range of keys or part of a collection that it skips on stderr. If
-    /// it has skipped nothing, it exits with code 0.
+    /// it has skipped nothing, it exits with code 0. This option implies `--allow-changes`.
     #[arg(long)]
     skip_unreadable: bool,
 
-    /// Accept output that may match no single moment because keys change during the export
+    /// Read page by page instead of from a snapshot, so the output may match no single moment
     ///
     /// The output still has every key that exists for the whole export. It can lack a key that is
-    /// renamed or an element that is moved, and can have only some writes of a batch.
+    /// renamed or an element that is moved, and can have only some writes of a batch. Such an export
+    /// continues where it has stopped after a failure. A store on Citus requires this option.
     #[arg(long)]
     allow_changes: bool,
 
     /// Resume an interrupted export to the same file
     ///
-    /// An export records its range and progress in `FILE.export-state`. Compressed exports can also
-    /// be resumed.
+    /// With `--allow-changes`, the export continues from the progress in `FILE.export-state`, even if
+    /// it is compressed. Otherwise, it starts over with a new snapshot.
     #[arg(long, conflicts_with = "force")]
     resume: bool,
 
@@ -160,12 +161,13 @@ impl ExportCommand {
 
         let destination = export.open_destination(client.url())?;
         if let Some(resume_key) = destination.resume_key()? {
-            writeln!(io::stderr(), "resuming after the key {resume_key:?}")?;
+            notify(&format!("resuming after the key {resume_key:?}"));
+        } else if self.resume && export.reads_snapshot() {
+            notify(
+                "only an export with --allow-changes can be continued; starting from the beginning",
+            );
         } else if self.resume {
-            writeln!(
-                io::stderr(),
-                "found no interrupted export for this file; starting from the beginning"
-            )?;
+            notify("found no interrupted export for this file; starting from the beginning");
         }
 
         let frontend = TerminalFrontend(self.progress_mode(&export));
@@ -207,13 +209,13 @@ impl ExportCommand {
     ) -> anyhow::Result<Exit> {
         let outcome = result.map_err(|error| suspend_after_error(error, exported))?;
         if outcome == PassOutcome::Interrupted {
-            writeln!(io::stderr(), "interrupted; {}", exported.suspend())?;
+            notify(&format!("interrupted; {}", exported.suspend()));
             return Ok(Exit::Interrupted);
         }
 
         exported.publish()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
-        self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
+        self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())));
 
         let problems = problems(exported);
         ensure!(problems.is_empty(), "{}", problems.join(". In addition, "));
@@ -221,15 +223,12 @@ impl ExportCommand {
     }
 
     /// Prints the summary to stdout, or to stderr if the entries are written to stdout.
-    fn print_summary(
-        &self,
-        export: &kvstore_transfer::ExportOptions,
-        text: &str,
-    ) -> io::Result<()> {
+    fn print_summary(&self, export: &kvstore_transfer::ExportOptions, text: &str) {
         if export.to_stdout() && !self.dry_run {
-            writeln!(io::stderr(), "{text}")
+            notify(text);
         } else {
-            writeln!(io::stdout(), "{text}")
+            // The export is finished whether or not anyone reads this.
+            let _ = writeln!(io::stdout(), "{text}");
         }
     }
 
@@ -245,6 +244,11 @@ impl ExportCommand {
     }
 }
 
+/// Prints a message to stderr. A message that cannot be written must not change the export's result.
+fn notify(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
 /// Returns the reasons why a finished export is not an exact copy of its range.
 fn problems(exported: &ExportOutput) -> Vec<String> {
     let mut problems: Vec<_> =
@@ -255,13 +259,6 @@ fn problems(exported: &ExportOutput) -> Vec<String> {
              backup"
                 .to_owned(),
         );
-    }
-    if let Some(key) = exported.changed_key() {
-        problems.push(format!(
-            "the export may match no single moment, because the key {key:?} changed while it ran; \
-             pause the programs that write to the range, use `kvstore backup` (or `pg_dump` on \
-             PostgreSQL) instead, or accept such changes with --allow-changes"
-        ));
     }
     problems
 }

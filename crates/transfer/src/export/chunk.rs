@@ -5,13 +5,14 @@
 use std::{collections::HashMap, sync::Arc};
 
 use anyhow::bail;
-use kvstore_client::{Client, ClientError};
+use kvstore_client::ClientError;
 use kvstore_types::Key;
 
 use super::{
+    collection_lines::encode_paged_hash,
     entry_format::{ExportEntryFormat, last_line},
     listed_form::ListedForm,
-    page_item::{PageItem, PagedHashDetector},
+    page_item::{PageItem, PageOrigin, PagedHashDetector},
 };
 use crate::{import::DataLosses, json, paged_hash::mark_as_paged};
 
@@ -33,7 +34,6 @@ pub(super) struct PendingChunk {
     pub(super) deferred_lines: Vec<u8>,
     /// The data that the format could not preserve, in this chunk and all earlier ones.
     pub(super) losses: DataLosses,
-    client: Client,
     format: Arc<ExportEntryFormat>,
     /// A buffer that is reused for converting lines.
     scratch: Vec<u8>,
@@ -47,19 +47,20 @@ enum LineHandling {
     MarkAsPaged,
     /// The line is dropped, and the key is exported later as a large collection.
     Defer,
+    /// These lines, which append a paged hash, are written later instead.
+    DeferLines(Vec<u8>),
     /// This line, which appends a small hash with field TTLs, is written instead.
     ReplaceWith(Vec<u8>),
 }
 
 impl PendingChunk {
-    pub(super) fn new(client: Client, format: Arc<ExportEntryFormat>) -> Self {
+    pub(super) fn new(format: Arc<ExportEntryFormat>) -> Self {
         Self {
             lines: Vec::new(),
             entries: 0,
             deferred_keys: Vec::new(),
             deferred_lines: Vec::new(),
             losses: DataLosses::default(),
-            client,
             format,
             scratch: Vec::new(),
         }
@@ -87,7 +88,7 @@ impl PendingChunk {
         &mut self,
         item: &impl PageItem,
         redis_names: &HashMap<String, String>,
-        hashes: &mut PagedHashDetector,
+        hashes: &mut PagedHashDetector<'_>,
     ) -> anyhow::Result<()> {
         let draft_start = self.lines.len();
         item.write_line(&mut self.lines);
@@ -102,7 +103,12 @@ impl PendingChunk {
             }
             LineHandling::Defer => {
                 self.lines.truncate(draft_start);
-                Ok(self.defer(item.parse_key()?)?)
+                Ok(self.defer(item.parse_key()?, hashes.origin())?)
+            }
+            LineHandling::DeferLines(append_lines) => {
+                self.lines.truncate(draft_start);
+                self.deferred_lines.extend(append_lines);
+                Ok(())
             }
             LineHandling::ReplaceWith(append_line) => {
                 self.lines.truncate(draft_start);
@@ -136,14 +142,14 @@ impl PendingChunk {
         &self,
         item: &impl PageItem,
         line: &[u8],
-        hashes: &mut PagedHashDetector,
+        hashes: &mut PagedHashDetector<'_>,
     ) -> anyhow::Result<LineHandling> {
         let form = ListedForm::of(line)?;
         if let ListedForm::SmallHashWithTtls { append_line } = form {
             return Ok(LineHandling::ReplaceWith(append_line));
         }
 
-        let is_paged_hash = hashes.is_paged(&self.client, item, line)?;
+        let is_paged_hash = hashes.is_paged(item, line)?;
         if matches!(form, ListedForm::PagedCollection) {
             return Ok(LineHandling::Defer);
         }
@@ -154,7 +160,9 @@ impl PendingChunk {
         // A *paged* hash is listed as one JSON object, but the server stores it in several entries.
         // An import stores it with appends, so it must follow all entries with metadata.
         match *self.format {
-            ExportEntryFormat::WithMetadata => Ok(LineHandling::Defer),
+            ExportEntryFormat::WithMetadata => {
+                Ok(LineHandling::DeferLines(encode_paged_hash(line)?))
+            }
             _ => Ok(LineHandling::MarkAsPaged),
         }
     }
@@ -189,8 +197,8 @@ impl PendingChunk {
         Ok(())
     }
 
-    /// Postpones a large collection until all other entries have been written.
-    fn defer(&mut self, key: Key) -> Result<(), UnresumableError> {
+    /// Postpones a large collection until its elements are read.
+    fn defer(&mut self, key: Key, origin: PageOrigin<'_>) -> Result<(), UnresumableError> {
         if matches!(*self.format, ExportEntryFormat::Csv(_)) {
             return Err(UnresumableError(format!(
                 "the key {key:?} holds a collection that is too large for CSV, has field TTLs or \
@@ -198,7 +206,9 @@ impl PendingChunk {
             )));
         }
 
-        self.deferred_keys.push(key);
+        if matches!(origin, PageOrigin::Listing(_)) {
+            self.deferred_keys.push(key);
+        }
         Ok(())
     }
 }

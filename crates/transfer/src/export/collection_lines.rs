@@ -1,16 +1,21 @@
 //! Encodes the pages of a large collection as NDJSON lines with an `append` field. The first line
 //! has the `replace` flag, which makes an import discard the key's previous value.
 
+use anyhow::Context;
 use kvstore_client::{ElementsResponse, Entry};
-use kvstore_types::Key;
-use serde_json::value::RawValue;
+use kvstore_types::{CollectionKind, Key};
+use serde_json::value::{RawValue, to_raw_value};
 
-use super::{entry_format::ExportEntryFormat, line::write_compact};
+use super::{
+    entry_format::ExportEntryFormat,
+    line::{INVALID_ENTRY, write_compact},
+};
 use crate::{
     append_line::{AppendField, AppendLine},
     json,
     large_line::end_line,
     limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
+    paged_hash::HashLine,
 };
 
 /// Some of the lines of a large collection.
@@ -135,6 +140,37 @@ impl CollectionEncoder {
 
         Ok(lines)
     }
+}
+
+/// Converts the line of a paged hash, whose value is a JSON object, to lines that append its fields.
+pub(super) fn encode_paged_hash(line: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let hash = HashLine::parse(line).context(INVALID_ENTRY)?;
+    let fields: Vec<_> =
+        hash.value.iter().map(|pair| to_raw_value(&pair)).collect::<Result<_, _>>()?;
+    let encoder = CollectionEncoder { key: Key::new(&hash.key)?, redis_name: hash.redis_name };
+
+    let mut lines = Vec::new();
+    let mut unwritten = fields.as_slice();
+    while !unwritten.is_empty() {
+        let (elements, later_elements) = unwritten.split_at(elements_in_next_line(unwritten));
+        unwritten = later_elements;
+
+        let append = AppendField {
+            kind: CollectionKind::Hash,
+            replace: lines.is_empty(),
+            last_id: None,
+            elements,
+            groups: Vec::new(),
+        };
+        encoder.write_append_line(append, hash.expires_at.as_deref(), &mut lines)?;
+    }
+    Ok(lines)
+}
+
+/// Counts the collections that start in these lines. Quotes within a string are escaped, so the text
+/// of the flag can only be the flag.
+pub(super) fn count_collections(lines: &[u8]) -> u64 {
+    memchr::memmem::find_iter(lines, b"\"replace\":true").count() as u64
 }
 
 /// Returns how many of the elements go into the next line. A large element gets a separate line.

@@ -32,7 +32,7 @@ pub(super) async fn write_collections(
                 if fetcher.monitor.is_interrupted().await? {
                     return Ok((sink, PassOutcome::Interrupted));
                 }
-                let writing = spawn_blocking(move || sink.write_deferred_lines(&lines));
+                let writing = spawn_blocking(move || sink.write_deferred_lines(lines));
                 sink = writing.await.context(WRITER_FAILED)??;
             }
             DeferredItem::Key(key) => {
@@ -82,9 +82,7 @@ async fn write_collection(
         if status == CollectionStatus::KeptChanging {
             sink.defer_key(key)?;
         }
-        let is_done = matches!(status, CollectionStatus::Exported | CollectionStatus::Omitted);
-        let record = is_done.then(|| reader.take_record());
-        let writing = spawn_blocking(move || sink.write_collection(lines, record.as_ref()));
+        let writing = spawn_blocking(move || sink.write_collection(lines));
         sink = writing.await.context(WRITER_FAILED)??;
 
         match status {
@@ -101,8 +99,8 @@ fn busy_keys_error(keys: &[Key]) -> anyhow::Error {
     let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
     anyhow!(
         "{} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} attempts and could not be \
-         exported, but all other keys were; pause the programs that write there, or use \
-         `kvstore backup`",
+         exported, but all other keys were; pause the programs that write there, or export a \
+         snapshot without --allow-changes",
         names.join(", ")
     )
 }

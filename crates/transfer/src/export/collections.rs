@@ -15,7 +15,6 @@ use kvstore_types::{CollectionKind, Key, Projection, Revision, limits::ELEMENTS_
 use super::{
     chunk::UnresumableError,
     collection_lines::{CollectionEncoder, CollectionLines, CollectionStatus, PagePosition},
-    consistency::LedgerRecord,
     entry_format::ExportEntryFormat,
     line::INVALID_ENTRY,
     salvage::{Salvage, is_unreadable},
@@ -37,13 +36,10 @@ pub(super) struct CollectionReader<'a> {
     /// The number of elements that the current attempt has read or skipped. A salvage uses it as
     /// the position from which it searches for a readable element, and in its reports.
     elements_passed: u64,
-    /// The state of the key that the current attempt has read.
-    record: LedgerRecord,
 }
 
 #[derive(serde::Deserialize)]
 struct ListedEntry {
-    revision: u64,
     expires_at: Option<String>,
 }
 
@@ -73,7 +69,6 @@ impl<'a> CollectionReader<'a> {
         Self {
             client,
             outage,
-            record: LedgerRecord::of_deferred(key.clone()),
             encoder: CollectionEncoder { key, redis_name: None },
             format,
             failed_attempts: 0,
@@ -81,11 +76,6 @@ impl<'a> CollectionReader<'a> {
             salvage,
             elements_passed: 0,
         }
-    }
-
-    /// Returns the record of the current attempt, and starts an empty one.
-    pub(super) fn take_record(&mut self) -> LedgerRecord {
-        std::mem::replace(&mut self.record, LedgerRecord::of_deferred(self.encoder.key.clone()))
     }
 
     /// Returns the lines for the next page.
@@ -129,10 +119,9 @@ impl<'a> CollectionReader<'a> {
         self.failed_attempts < EXPORT_COLLECTION_ATTEMPTS_MAX
     }
 
-    fn abandon_attempt(&mut self) {
+    const fn abandon_attempt(&mut self) {
         self.failed_attempts += 1;
         self.elements_passed = 0;
-        self.take_record();
     }
 
     /// Returns a line that deletes the key, because the lines of an abandoned attempt are already
@@ -179,9 +168,8 @@ impl<'a> CollectionReader<'a> {
             return Ok(AttemptStep::Lines(CollectionLines::empty(CollectionStatus::Omitted)));
         };
 
-        let ListedEntry { revision, expires_at } =
+        let ListedEntry { expires_at } =
             serde_json::from_str(entry.json()).context(INVALID_ENTRY)?;
-        self.record.set_revision(Revision(revision), expires_at.as_deref())?;
         self.encoder.redis_name = listing.redis_names()?.into_values().next();
 
         match self.read_page(None).await {
@@ -196,7 +184,7 @@ impl<'a> CollectionReader<'a> {
     }
 
     /// Reads the value that has replaced the collection.
-    async fn read_ordinary_value(&mut self) -> anyhow::Result<AttemptStep> {
+    async fn read_ordinary_value(&self) -> anyhow::Result<AttemptStep> {
         // The value may have become a hash with field TTLs in the meantime. A listing reveals those
         // TTLs, whereas a GET would return the hash as a JSON object without them.
         let listing = self
@@ -211,7 +199,7 @@ impl<'a> CollectionReader<'a> {
 
     /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
     /// `KeyChanged` if `entry` is outdated and still holds the collection.
-    fn ordinary_line(&mut self, entry: Entry) -> anyhow::Result<AttemptStep> {
+    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<AttemptStep> {
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
             // This entry could follow the appends of another collection in the output, and the
             // server cannot restore an entry with its metadata after an append.
@@ -228,7 +216,6 @@ impl<'a> CollectionReader<'a> {
             return Ok(AttemptStep::KeyChanged);
         }
 
-        self.record.set_revision(entry.revision, entry.expires_at.as_deref())?;
         let lines = self.encoder.encode_entry(&entry, &self.format)?;
         Ok(AttemptStep::Lines(CollectionLines { lines, status: CollectionStatus::Exported }))
     }
@@ -280,9 +267,6 @@ impl<'a> CollectionReader<'a> {
         position: PagePosition,
     ) -> anyhow::Result<CollectionLines> {
         self.elements_passed += page.elements.len() as u64;
-        if page.kind == CollectionKind::Hash {
-            self.record.add_fields(&page.elements, expires_at.as_deref())?;
-        }
         let lines = self.encoder.encode_page(&page, expires_at.as_deref(), position)?;
 
         let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;

@@ -7,9 +7,10 @@
 //!
 //! Each key in the file ends with NUL, which a key cannot contain.
 //!
-//! An export with metadata must also write the small hashes with field TTLs last. The file holds
-//! their finished lines, so that they need no further requests. A block of lines starts with NUL and
-//! its length as a big-endian `u32`. No key starts with NUL, because a key cannot be empty.
+//! An export with metadata must write all lines with appends last. If it already has such lines, the
+//! file holds them instead of a key. It also holds the pages of a snapshot for `--columns`. A block of
+//! lines starts with NUL and its length as a big-endian `u32`. No key starts with NUL, because a key
+//! cannot be empty.
 
 use std::{
     ffi::CStr,
@@ -46,15 +47,21 @@ pub(super) struct DeferredKeys {
     /// The path of the file. An export that cannot be resumed uses an unnamed temporary file.
     path: Option<PathBuf>,
     file: Option<File>,
+    /// Whether each write is synced, so that a checkpoint may refer to it.
+    is_durable: bool,
 }
 
 impl DeferredKeys {
-    pub(super) const fn new(path: Option<PathBuf>) -> Self {
-        Self { path, file: None }
+    pub(super) const fn durable(path: Option<PathBuf>) -> Self {
+        Self { path, file: None, is_durable: true }
     }
 
-    /// Writes `keys` at `offset` and returns the offset after them. The keys are synced, so a
-    /// checkpoint may refer to them.
+    /// Creates a queue that no later run reads.
+    pub(super) const fn temporary(path: Option<PathBuf>) -> Self {
+        Self { path, file: None, is_durable: false }
+    }
+
+    /// Writes `keys` at `offset` and returns the offset after them.
     pub(super) fn write(&mut self, offset: u64, keys: &[Key]) -> anyhow::Result<u64> {
         let records: Vec<u8> = keys
             .iter()
@@ -70,12 +77,13 @@ impl DeferredKeys {
     }
 
     fn write_records(&mut self, offset: u64, records: &[u8]) -> anyhow::Result<u64> {
+        let is_durable = self.is_durable;
         let written = self.file().and_then(|file| {
             file.write_all_at(records, offset)?;
-            file.sync_data()
+            if is_durable { file.sync_data() } else { Ok(()) }
         });
         written.context(
-            "cannot save the keys of the large collections; free up disk space, or export to \
+            "cannot save the data that the export writes later; free up disk space, or export to \
              another location",
         )?;
         Ok(offset + records.len() as u64)
@@ -119,8 +127,8 @@ impl DeferredKeys {
     }
 }
 
-/// Opens or creates a file with key names, which only its owner may read.
-pub(super) fn open_private_file(path: &Path) -> io::Result<File> {
+/// Opens or creates a file that only its owner may read.
+fn open_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
         .write(true)

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 use anyhow::{bail, ensure};
 
-use super::state::{ExportPlan, ExportState};
+use super::state::{ExportCheckpoint, ExportPlan, ExportState};
 use crate::resume_file::ResumeFile;
 
 /// How to handle existing files.
@@ -97,6 +97,10 @@ fn load_state(
              instead of --resume",
             target_path.display()
         );
+    }
+    if !plan.allows_changes {
+        // The snapshot of the interrupted export has ended.
+        return Ok(state.advanced_to(ExportCheckpoint::default()));
     }
     Ok(state)
 }

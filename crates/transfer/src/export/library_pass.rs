@@ -26,22 +26,31 @@ pub(super) async fn write_libraries(
     let RequestOutcome::Finished(libraries) = fetch(fetcher, &mut sink).await? else {
         return Ok((sink, PassOutcome::Interrupted));
     };
-    if libraries.is_empty() {
-        return Ok((sink, PassOutcome::Complete));
+
+    let codes = libraries.into_iter().map(|library| library.code).collect();
+    let writing = spawn_blocking(move || write_library_codes(sink, codes));
+    Ok((writing.await.context(WRITER_FAILED)??, PassOutcome::Complete))
+}
+
+/// Writes the code of each library in the sink's format. This blocks.
+pub(super) fn write_library_codes(
+    mut sink: ExportSink,
+    codes: Vec<String>,
+) -> anyhow::Result<ExportSink> {
+    if codes.is_empty() {
+        return Ok(sink);
     }
 
-    let count = libraries.len() as u64;
+    let count = codes.len() as u64;
     let lines = match &*sink.format() {
         ExportEntryFormat::Csv(_) => {
             sink.record_loss(NOT_IN_CSV.to_owned());
-            return Ok((sink, PassOutcome::Complete));
+            return Ok(sink);
         }
-        ExportEntryFormat::Resp(_) => as_commands(&libraries),
-        _ => as_ndjson(libraries)?,
+        ExportEntryFormat::Resp(_) => as_commands(&codes),
+        _ => as_ndjson(codes)?,
     };
-
-    let writing = spawn_blocking(move || sink.write_libraries(&lines, count));
-    Ok((writing.await.context(WRITER_FAILED)??, PassOutcome::Complete))
+    sink.write_libraries(&lines, count)
 }
 
 /// Returns the libraries, or none after recording why they are left out.
@@ -79,18 +88,18 @@ const fn is_blocked(error: &ClientError) -> bool {
     matches!(error.status(), Some(FORBIDDEN | METHOD_NOT_ALLOWED))
 }
 
-fn as_commands(libraries: &[ServerLibrary]) -> Vec<u8> {
+fn as_commands(codes: &[String]) -> Vec<u8> {
     let mut commands = Vec::new();
-    for library in libraries {
-        write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", library.code.as_bytes()], &mut commands);
+    for code in codes {
+        write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", code.as_bytes()], &mut commands);
     }
     commands
 }
 
-fn as_ndjson(libraries: Vec<ServerLibrary>) -> serde_json::Result<Vec<u8>> {
+fn as_ndjson(codes: Vec<String>) -> serde_json::Result<Vec<u8>> {
     let mut lines = Vec::new();
-    for library in libraries {
-        serde_json::to_writer(&mut lines, &LibraryLine { function_library: library.code })?;
+    for code in codes {
+        serde_json::to_writer(&mut lines, &LibraryLine { function_library: code })?;
         lines.push(b'\n');
     }
     Ok(lines)

@@ -1,5 +1,11 @@
 //! `kvstore export`: writes a range of keys as NDJSON, CSV or Redis commands, keeping at most
-//! two pages in memory. An export runs up to four passes:
+//! two pages in memory. It reads the range in one of two ways:
+//!
+//! - By default, it receives one [`snapshot`] of the range in a single response.
+//! - With `--allow-changes` or `--skip-unreadable`, it sends a request for each page, and saves its
+//!   progress in a checkpoint, so that it can be resumed.
+//!
+//! The second way takes up to four passes:
 //!
 //! 1. With `--columns`, it lists the range to collect the field names for the CSV header.
 //! 2. It lists the range and writes the entries, but *defers* each large collection by saving its
@@ -8,17 +14,12 @@
 //!    with appends, after which the server can no longer restore entries with their metadata.
 //! 4. If the range is the whole store, it writes the libraries of Redis functions, which come last
 //!    for the same reason.
-//!
-//! It then checks that the output matches a single moment ([`consistency`]).
-//!
-//! The progress is saved in a checkpoint, so that an interrupted export can be resumed.
 
 mod chunk;
 mod collection_lines;
 mod collection_pass;
 mod collections;
 mod columns;
-mod consistency;
 mod csv_layout;
 mod deferred_keys;
 mod destination;
@@ -37,14 +38,14 @@ mod partial_file;
 mod redis_commands;
 mod salvage;
 mod sink;
+mod snapshot;
 mod state;
 mod target;
 
 use std::sync::Arc;
 
 use anyhow::Context;
-use kvstore_client::Client;
-use kvstore_types::Key;
+use kvstore_client::{Client, RawPage};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -52,14 +53,15 @@ use self::{
     chunk::UnresumableError,
     collection_pass::write_collections,
     columns::ExportColumns,
-    consistency::{ExportedRange, FeedFollower, Ledger, find_changed_key},
     deferred_keys::DeferredKeys,
     library_pass::write_libraries,
-    monitor::{ExportMonitor, RequestOutcome},
+    monitor::ExportMonitor,
+    page_item::PageOrigin,
     paging::{PageFetcher, WRITER_FAILED},
     partial_file::PartialFile,
     salvage::Salvage,
     sink::ExportSink,
+    snapshot::SnapshotExport,
     state::ExportCheckpoint,
     target::{ChunkWriter, ExportTarget},
 };
@@ -101,83 +103,62 @@ impl ExportOptions {
                 self.format,
             ));
         }
+        let messages = progress.message_sink();
         let monitor =
             ExportMonitor::new(frontend, progress, Arc::clone(&checkpoint), partial_file.clone());
         let mut fetcher = PageFetcher { client, query, outage, monitor, salvage };
 
-        let result =
-            self.write_and_check(&mut fetcher, target, checkpoint, partial_file.as_deref()).await;
-        let (result, changed_key) = match result {
-            Ok(ExportEnd::Complete { changed_key }) => (Ok(PassOutcome::Complete), changed_key),
-            Ok(ExportEnd::Interrupted) => (Ok(PassOutcome::Interrupted), None),
-            Err(error) => (Err(error), None),
+        let file = partial_file.as_deref();
+        let result = if self.reads_snapshot() {
+            let export = SnapshotExport { options: self, target, checkpoint, partial_file: file };
+            export.run(&mut fetcher, &*messages).await
+        } else {
+            self.write_pages(&mut fetcher, target, checkpoint, file).await
         };
 
         let is_unresumable = result.as_ref().is_err_and(anyhow::Error::is::<UnresumableError>);
         let checkpoint = fetcher.monitor.end().await;
-        Ok((result, ExportOutput { checkpoint, partial_file, is_unresumable, changed_key }))
+        Ok((
+            result,
+            ExportOutput {
+                checkpoint,
+                partial_file,
+                is_unresumable,
+                is_snapshot: self.reads_snapshot(),
+            },
+        ))
     }
 
-    async fn write_and_check(
+    /// Writes the range with a request for each page.
+    async fn write_pages(
         &self,
         fetcher: &mut PageFetcher<'_>,
         target: ExportTarget,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         partial_file: Option<&PartialFile>,
-    ) -> anyhow::Result<ExportEnd> {
+    ) -> anyhow::Result<PassOutcome> {
         // The header precedes all rows, so the columns need a pass of their own.
         let needs_column_pass = self.columns && checkpoint.lock().columns.is_none();
         if needs_column_pass {
             let (columns, outcome) =
                 fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?;
             if outcome == PassOutcome::Interrupted {
-                return Ok(ExportEnd::Interrupted);
+                return Ok(outcome);
             }
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
 
         let start = checkpoint.lock().clone();
-        let mut ledger = None;
-        if self.checks_changes() {
-            let path = partial_file.map(PartialFile::ledger_path);
-            ledger = Some(Ledger::open(path.as_deref(), start.ledger_end)?);
-        }
         let sink = ExportSink::new(
-            fetcher.client.clone(),
             ChunkWriter::new(target, self.compression()),
             self.output_format(start.columns.clone()),
             Arc::clone(&checkpoint),
-            DeferredKeys::new(partial_file.map(PartialFile::deferred_keys_path)),
-            ledger,
+            DeferredKeys::durable(partial_file.map(PartialFile::deferred_keys_path)),
         );
 
-        // The feed cannot tell a resumed export what was written before.
-        let range = ExportedRange::new(fetcher, self.page_query(None));
-        let mut feed = None;
-        if self.checks_changes() && start.ledger_end == 0 {
-            fetcher.monitor.watch_signals()?;
-            match fetcher.monitor.run(async { Ok(range.follow_feed().await) }).await? {
-                RequestOutcome::Finished(follower) => feed = follower,
-                RequestOutcome::Interrupted => return Ok(ExportEnd::Interrupted),
-            }
-        }
-
-        let passes = self.run_passes(fetcher, sink, &start);
-        let (sink, outcome) = FeedFollower::follow_during(feed.as_mut(), passes).await?;
-        let ledger = spawn_blocking(move || sink.finish()).await.context(WRITER_FAILED)??;
-        if outcome == PassOutcome::Interrupted {
-            return Ok(ExportEnd::Interrupted);
-        }
-
-        // An export that has skipped unreadable data fails anyway, and a listing would fail too.
-        let has_skipped = checkpoint.lock().has_skipped;
-        let (Some(ledger), false) = (ledger, has_skipped) else {
-            return Ok(ExportEnd::Complete { changed_key: None });
-        };
-        Ok(match fetcher.monitor.run(find_changed_key(&range, feed, ledger)).await? {
-            RequestOutcome::Finished(changed_key) => ExportEnd::Complete { changed_key },
-            RequestOutcome::Interrupted => ExportEnd::Interrupted,
-        })
+        let (sink, outcome) = self.run_passes(fetcher, sink, &start).await?;
+        spawn_blocking(move || sink.finish()).await.context(WRITER_FAILED)??;
+        Ok(outcome)
     }
 
     /// Runs the passes that write the output, from the checkpoint `start`.
@@ -192,7 +173,11 @@ impl ExportOptions {
         let has_written_collections = start.deferred_next > 0;
         let mut outcome = PassOutcome::Complete;
         if !has_written_collections && !start.has_written_libraries {
-            (sink, outcome) = fetcher.for_each_page(sink, ExportSink::write_page).await?;
+            let write_page = |(sink, client): (ExportSink, Client), page: &RawPage| {
+                Ok((sink.write_page(page, PageOrigin::Listing(&client))?, client))
+            };
+            let writer = (sink, fetcher.client.clone());
+            ((sink, _), outcome) = fetcher.for_each_page(writer, write_page).await?;
         }
 
         // A large hash that was unreadable as one value may still have readable fields, so it is
@@ -211,10 +196,4 @@ impl ExportOptions {
         }
         Ok((sink, outcome))
     }
-}
-
-/// How an export has ended, if it has not failed.
-enum ExportEnd {
-    Complete { changed_key: Option<Key> },
-    Interrupted,
 }

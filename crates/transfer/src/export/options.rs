@@ -36,7 +36,7 @@ pub struct ExportOptions {
     pub with_metadata: bool,
     /// Leaves out the data that the server cannot read, and reports it.
     pub skip_unreadable: bool,
-    /// Does not check that the output matches a single moment.
+    /// Reads each page with its own request instead of reading one snapshot.
     pub allow_changes: bool,
     /// Continues an interrupted export to the same file.
     pub resume: bool,
@@ -86,9 +86,10 @@ impl ExportOptions {
         self.file.as_ref().is_none_or(|file| file.as_os_str() == "-")
     }
 
-    /// Returns whether the output must match a single moment. A dry run has no output.
-    pub(super) const fn checks_changes(&self) -> bool {
-        !self.allow_changes && !self.dry_run
+    /// Returns whether the range is read from one snapshot, which cannot be resumed. Unreadable data
+    /// can only be skipped with separate requests.
+    pub const fn reads_snapshot(&self) -> bool {
+        !self.allow_changes && !self.skip_unreadable
     }
 
     pub(super) fn is_whole_store(&self) -> bool {
@@ -147,7 +148,7 @@ impl ExportOptions {
             compression: self.compression().as_str().to_owned(),
             is_table: self.format == ExportFormat::Csv,
             layout: self.layout_flags(),
-            allows_changes: self.allow_changes,
+            allows_changes: !self.reads_snapshot(),
         }
     }
 

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use kvstore_types::Key;
-
 use super::{partial_file::PartialFile, state::ExportCheckpoint};
 
 /// The output of an export that has stopped writing.
@@ -12,7 +10,8 @@ pub struct ExportOutput {
     pub(super) partial_file: Option<Arc<PartialFile>>,
     /// Whether the export failed in a way that resuming cannot fix.
     pub(super) is_unresumable: bool,
-    pub(super) changed_key: Option<Key>,
+    /// Whether the export has read a snapshot, so that its partial file is of no use to another run.
+    pub(super) is_snapshot: bool,
 }
 
 impl ExportOutput {
@@ -31,11 +30,6 @@ impl ExportOutput {
         self.checkpoint.losses.iter().map(String::as_str)
     }
 
-    /// Returns a key that has changed during the export, if the output may match no single moment.
-    pub const fn changed_key(&self) -> Option<&Key> {
-        self.changed_key.as_ref()
-    }
-
     /// Gives the partial file its final name.
     ///
     /// # Errors
@@ -47,28 +41,25 @@ impl ExportOutput {
     /// Saves the state of an incomplete export, and returns a message that explains how to
     /// continue.
     pub fn suspend(&self) -> String {
-        if self.is_unresumable {
-            if let Some(partial_file) = &self.partial_file {
-                partial_file.remove();
+        let is_kept = !self.is_unresumable && !self.is_snapshot;
+        if let Some(partial_file) = &self.partial_file {
+            if is_kept {
+                return handle_interruption(&self.checkpoint, partial_file);
             }
-            return "the export was abandoned".into();
+            partial_file.remove();
         }
 
-        handle_interruption(&self.checkpoint, self.partial_file.as_deref())
+        if self.is_unresumable {
+            return "the export was abandoned".into();
+        }
+        let entries = kvstore_text::entries(self.checkpoint.entries);
+        format!("the export stopped after {entries}; run it again")
     }
 }
 
 /// Saves the progress of an interrupted export and returns a message that explains how to continue.
 /// Removes the partial file if it contains no entries.
-fn handle_interruption(
-    checkpoint: &ExportCheckpoint,
-    partial_file: Option<&PartialFile>,
-) -> String {
-    let entries = kvstore_text::entries(checkpoint.entries);
-    let Some(partial_file) = partial_file else {
-        return format!("the export stopped after {entries}; run it again");
-    };
-
+fn handle_interruption(checkpoint: &ExportCheckpoint, partial_file: &PartialFile) -> String {
     // If saving fails, the saved checkpoint is an earlier one.
     let saved = partial_file.suspend(checkpoint);
     if saved.entries == 0 {

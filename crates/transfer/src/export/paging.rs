@@ -100,7 +100,7 @@ impl Listing<'_> {
 }
 
 /// Fetches the next page, retrying while the server is unavailable.
-pub(super) async fn fetch_with_retries(
+async fn fetch_with_retries(
     pages: &mut Pages,
     outage: &OutageTracker,
 ) -> anyhow::Result<Option<RawPage>> {

@@ -84,19 +84,14 @@ impl PartialFile {
         with_suffix(self.state_file.path(), ".keys")
     }
 
-    /// Returns the path of the file with the revisions of the exported keys.
-    pub(super) fn ledger_path(&self) -> PathBuf {
-        with_suffix(self.state_file.path(), ".revisions")
+    /// Discards everything that has been written. All handles of the file share its position.
+    pub(super) fn clear(&self) -> anyhow::Result<()> {
+        truncate_to_checkpoint(&self.handle, &self.path, &ExportCheckpoint::default()).map(drop)
     }
 
-    /// Syncs the partial file and the ledger, and then saves the checkpoint.
+    /// Syncs the partial file, and then saves the checkpoint.
     pub(super) fn save_checkpoint(&self, checkpoint: &ExportCheckpoint) -> anyhow::Result<()> {
         self.handle.sync_data().with_context(|| cannot_write(&self.path))?;
-        if checkpoint.ledger_end > 0 {
-            let path = self.ledger_path();
-            let synced = File::open(&path).and_then(|ledger| ledger.sync_data());
-            synced.with_context(|| cannot_write(&path))?;
-        }
 
         let mut state = self.state.lock();
         let new = state.advanced_to(checkpoint.clone());
@@ -129,7 +124,6 @@ impl PartialFile {
     fn remove_state(&self) {
         self.state_file.remove();
         let _ = fs::remove_file(self.deferred_keys_path());
-        let _ = fs::remove_file(self.ledger_path());
     }
 
     /// Renames the partial file to the target path. Its content must already be synced.

@@ -6,6 +6,7 @@
 //! 2. It takes each item from that queue with `next_deferred`. It passes finished lines to
 //!    `write_deferred_lines`. For a key, it passes each page of the collection to
 //!    `write_collection`.
+//!    The collections of a snapshot arrive by themselves instead, and go to `write_elements`.
 //! 3. It passes any libraries of Redis functions to `write_libraries`, and calls `finish`.
 
 use std::{
@@ -13,17 +14,18 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_client::{Client, RawPage};
+use kvstore_client::{ExportedElements, RawPage};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
 use super::{
     chunk::PendingChunk,
-    collection_lines::{CollectionLines, CollectionStatus},
-    consistency::{Ledger, LedgerRecord},
+    collection_lines::{
+        CollectionEncoder, CollectionLines, CollectionStatus, PagePosition, count_collections,
+    },
     deferred_keys::{DeferredItem, DeferredKeys},
     entry_format::ExportEntryFormat,
-    page_item::{PageItem, PagedHashDetector},
+    page_item::{PageItem, PageOrigin, PagedHashDetector},
     state::ExportCheckpoint,
     target::ChunkWriter,
 };
@@ -36,8 +38,10 @@ pub(super) struct ExportSink {
     chunk: PendingChunk,
     queue: DeferredKeys,
     current_deferred: DeferredProgress,
-    /// Set unless changes during the export are allowed.
-    ledger: Option<Ledger>,
+    /// Whether the latest page of entries is followed by another.
+    has_more_pages: bool,
+    /// Whether the collections of a snapshot go to the queue.
+    defers_elements: bool,
     /// The losses that the format does not count, such as those before the export was resumed.
     other_losses: BTreeSet<String>,
 }
@@ -55,16 +59,14 @@ struct DeferredProgress {
 impl ExportSink {
     /// Creates a sink that continues from `checkpoint` and advances it after each chunk.
     pub(super) fn new(
-        client: Client,
         writer: ChunkWriter,
         format: ExportEntryFormat,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         queue: DeferredKeys,
-        ledger: Option<Ledger>,
     ) -> Self {
         let other_losses = checkpoint.lock().losses.clone();
         let format = Arc::new(format);
-        let mut chunk = PendingChunk::new(client, Arc::clone(&format));
+        let mut chunk = PendingChunk::new(Arc::clone(&format));
         if let ExportEntryFormat::Csv(table) = &*format
             && checkpoint.lock().file_bytes == 0
         {
@@ -78,7 +80,8 @@ impl ExportSink {
             chunk,
             queue,
             current_deferred: DeferredProgress::default(),
-            ledger,
+            has_more_pages: true,
+            defers_elements: false,
             other_losses,
         }
     }
@@ -102,12 +105,17 @@ impl ExportSink {
         losses
     }
 
-    pub(super) fn write_page(mut self, page: &RawPage) -> anyhow::Result<Self> {
+    pub(super) fn write_page(
+        mut self,
+        page: &RawPage,
+        origin: PageOrigin<'_>,
+    ) -> anyhow::Result<Self> {
+        self.has_more_pages = page.has_more();
         let names = page.redis_names()?;
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
-            self.write_items(page.entries()?.iter(), &names)?;
+            self.write_items(page.entries()?.iter(), &names, origin)?;
         } else {
-            self.write_items(page.values()?.iter(), &names)?;
+            self.write_items(page.values()?.iter(), &names, origin)?;
         }
         Ok(self)
     }
@@ -117,17 +125,13 @@ impl ExportSink {
         &mut self,
         items: impl Iterator<Item = impl PageItem>,
         redis_names: &HashMap<String, String>,
+        origin: PageOrigin<'_>,
     ) -> anyhow::Result<()> {
-        let mut hashes = PagedHashDetector::new(&self.format);
+        let mut hashes = PagedHashDetector::new(&self.format, origin);
         let mut items = items.peekable();
 
         while let Some(item) = items.next() {
-            let deferred_before = self.chunk.deferred_keys.len();
             self.chunk.add(&item, redis_names, &mut hashes)?;
-            if let Some(ledger) = &mut self.ledger {
-                let is_deferred = self.chunk.deferred_keys.len() > deferred_before;
-                ledger.add(&LedgerRecord::of_listed(&item.entry()?, is_deferred)?);
-            }
 
             let is_full = self.chunk.bytes() >= self.writer.chunk_bytes();
             let is_last_item = items.peek().is_none();
@@ -149,7 +153,6 @@ impl ExportSink {
         if !chunk.deferred_lines.is_empty() {
             deferred_end = self.queue.write_lines(deferred_end, &chunk.deferred_lines)?;
         }
-        let ledger_end = self.ledger.as_mut().map_or(Ok(0), Ledger::write_block)?;
         let file_bytes = self.writer.write(&chunk.lines)?;
 
         let mut checkpoint = self.checkpoint.lock();
@@ -158,7 +161,6 @@ impl ExportSink {
         checkpoint.file_bytes += file_bytes;
         checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
         checkpoint.deferred_end = deferred_end;
-        checkpoint.ledger_end = ledger_end;
         checkpoint.losses = self.losses();
 
         self.chunk.clear();
@@ -177,15 +179,18 @@ impl ExportSink {
         Ok(Some(item))
     }
 
-    /// Writes deferred lines as one chunk. Each line is a complete entry.
-    pub(super) fn write_deferred_lines(mut self, lines: &[u8]) -> anyhow::Result<Self> {
-        let file_bytes = self.writer.write(lines)?;
+    /// Writes deferred lines as one chunk.
+    pub(super) fn write_deferred_lines(mut self, lines: Vec<u8>) -> anyhow::Result<Self> {
+        let entries = count_collections(&lines);
+        let lines = self.format.convert_collection(lines)?;
+        let file_bytes = self.writer.write(&lines)?;
 
         let mut checkpoint = self.checkpoint.lock();
-        checkpoint.entries += memchr::memchr_iter(b'\n', lines).count() as u64;
+        checkpoint.entries += entries;
         checkpoint.bytes += lines.len() as u64;
         checkpoint.file_bytes += file_bytes;
         checkpoint.deferred_next = self.current_deferred.next_offset;
+        checkpoint.losses = self.losses();
         drop(checkpoint);
 
         Ok(self)
@@ -200,18 +205,8 @@ impl ExportSink {
     }
 
     /// Writes lines of the current collection as one chunk. The checkpoint covers the collection
-    /// only when it is complete, so a resumed export reads it from the start. The last lines of a
-    /// collection come with its record.
-    pub(super) fn write_collection(
-        mut self,
-        page: CollectionLines,
-        record: Option<&LedgerRecord>,
-    ) -> anyhow::Result<Self> {
-        let mut ledger_end = self.checkpoint.lock().ledger_end;
-        if let (Some(ledger), Some(record)) = (&mut self.ledger, record) {
-            ledger.add(record);
-            ledger_end = ledger.write_block()?;
-        }
+    /// only when it is complete, so a resumed export reads it from the start.
+    pub(super) fn write_collection(mut self, page: CollectionLines) -> anyhow::Result<Self> {
         let lines = self.format.convert_collection(page.lines)?;
         self.current_deferred.file_bytes += self.writer.write(&lines)?;
 
@@ -225,12 +220,36 @@ impl ExportSink {
         if page.status != CollectionStatus::Unfinished {
             checkpoint.file_bytes += self.current_deferred.file_bytes;
             checkpoint.deferred_next = self.current_deferred.next_offset;
-            checkpoint.ledger_end = ledger_end;
             checkpoint.losses = self.losses();
         }
         drop(checkpoint);
 
         Ok(self)
+    }
+
+    /// Writes a page of a snapshot's collection, or defers it if the listing is not finished.
+    pub(super) fn write_elements(mut self, elements: ExportedElements) -> anyhow::Result<Self> {
+        let ExportedElements { key, redis_name, expires_at, is_first, is_last, page, .. } =
+            elements;
+        let position = if is_first { PagePosition::First } else { PagePosition::Later };
+        let encoder = CollectionEncoder { key, redis_name };
+        let lines = encoder.encode_page(&page, expires_at.as_deref(), position)?;
+
+        // Later collections follow the deferred ones, so that the same data gives the same output.
+        self.defers_elements |= self.has_more_pages;
+        if self.defers_elements {
+            let end = self.checkpoint.lock().deferred_end;
+            let end = self.queue.write_lines(end, &lines)?;
+            self.checkpoint.lock().deferred_end = end;
+            return Ok(self);
+        }
+
+        if is_first {
+            self.current_deferred = DeferredProgress::default();
+        }
+        let status =
+            if is_last { CollectionStatus::Exported } else { CollectionStatus::Unfinished };
+        self.write_collection(CollectionLines { lines, status })
     }
 
     /// Writes all libraries as one chunk. Each of them counts as an entry.
@@ -247,8 +266,8 @@ impl ExportSink {
         Ok(self)
     }
 
-    /// Writes any buffered lines, syncs the output, and returns the ledger.
-    pub(super) fn finish(mut self) -> anyhow::Result<Option<Ledger>> {
+    /// Writes any buffered lines, and syncs the output.
+    pub(super) fn finish(mut self) -> anyhow::Result<()> {
         // Every page ends with a chunk, so only the CSV header of an empty export can be left.
         if !self.chunk.lines.is_empty() {
             self.write_chunk(None)?;
@@ -260,7 +279,6 @@ impl ExportSink {
             self.checkpoint.lock().file_bytes = frame_bytes;
         }
 
-        self.writer.finish()?;
-        Ok(self.ledger)
+        self.writer.finish()
     }
 }

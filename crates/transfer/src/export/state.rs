@@ -1,8 +1,7 @@
 //! The saved state of an export, which records its parameters and progress so that an interrupted
 //! export can be resumed.
 //!
-//! The keys of the deferred collections (`deferred_keys.rs`) and the revisions of the exported keys
-//! (`consistency/ledger.rs`) are in separate files.
+//! The keys of the deferred collections are in a separate file (`deferred_keys.rs`).
 
 use std::collections::BTreeSet;
 
@@ -39,6 +38,7 @@ pub(super) struct ExportPlan {
     pub(super) is_table: bool,
     /// The formatting options, in command-line syntax.
     pub(super) layout: String,
+    /// Whether each page is read with its own request. Only such an export continues where it stopped.
     pub(super) allows_changes: bool,
 }
 
@@ -58,8 +58,6 @@ pub(super) struct ExportCheckpoint {
     pub(super) deferred_end: u64,
     /// The offset of the first deferred key whose collection has not been written.
     pub(super) deferred_next: u64,
-    /// The length of the ledger.
-    pub(super) ledger_end: u64,
     /// A description of each kind of readable data that has been left out.
     pub(super) losses: BTreeSet<String>,
     /// Whether unreadable data has been left out.

@@ -27,6 +27,17 @@ pub(super) enum ExportTarget {
     Discard,
 }
 
+impl ExportTarget {
+    /// Returns another handle that writes at the same position.
+    pub(super) fn try_clone(&self) -> anyhow::Result<Self> {
+        Ok(match self {
+            Self::File(file) => Self::File(file.try_clone().context(WRITE_FAILED)?),
+            Self::Stdout(_) => Self::Stdout(io::stdout()),
+            Self::Discard => Self::Discard,
+        })
+    }
+}
+
 pub(super) struct ChunkWriter {
     target: ExportTarget,
     compression: Compression,

@@ -63,7 +63,7 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
             assert_stores_structures(server);
         }
         for server in running {
-            let listed = expect_exit(&server.client(&["export"], b""), 0);
+            let listed = expect_exit(&server.client(&["export", "--allow-changes"], b""), 0);
             assert!(written.iter().all(|key| listed.contains(key)), "{listed}");
         }
     };

@@ -8,7 +8,6 @@
 
 use std::{
     io::{BufRead, BufReader},
-    ops::Range,
     process::{Command, Output, Stdio},
 };
 
@@ -133,11 +132,11 @@ fn store_long_list(server: &ServerProcess) {
     call(server, "POST elements/jobs/", &body);
 }
 
-/// Exports to a pipe and calls `change` after the first line of each attempt. The rest of the first
+/// Exports page by page to a pipe, and calls `change` after the first line of each attempt. The rest of the first
 /// page does not fit into the pipe, so the export cannot request the second page until `change` has
 /// returned.
 fn export_while(server: &ServerProcess, mut change: impl FnMut(u32)) -> (String, Output) {
-    let mut command = kvstore(&["export", "--url", &server.url]);
+    let mut command = kvstore(&["export", "--allow-changes", "--url", &server.url]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the export starts");
     let (mut lines, mut attempts) = (String::new(), 0);
@@ -221,32 +220,6 @@ fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
 }
 
 #[test]
-fn collection_that_is_written_between_its_pages_fails_the_export() {
-    let dir = TempDir::new().expect("a directory");
-    let server = start(&dir, "data");
-    for (kind, is_pair) in [("set", false), ("hash", true)] {
-        let write = |numbers: Range<usize>, value: &str| {
-            let names = numbers.map(|number| format!("{number:0300}"));
-            let element = |name: String| {
-                if is_pair {
-                    json!([name, value, "4000000000000"])
-                } else {
-                    json!(format!("{name}{value}"))
-                }
-            };
-            let elements: Vec<_> = names.map(element).collect();
-            call(&server, "POST elements/live/", &json!({ "type": kind, "elements": elements }));
-        };
-        write(0..4_000, "old");
-
-        let (_, output) = export_while(&server, |_| write(0..100, "new"));
-        expect_exit(&output, 2);
-        assert!(text(&output.stderr).contains("\"live\" changed while it ran"), "{output:?}");
-        call(&server, "DELETE kv/?prefix=live", &Value::Null);
-    }
-}
-
-#[test]
 fn element_whose_line_exceeds_the_usual_limit_is_imported_again() {
     let dir = TempDir::new().expect("a directory");
     let limits = ["--max-body-bytes", "100000000", "--memory-mb", "4096"];
@@ -277,16 +250,16 @@ fn export_resumes_in_the_middle_of_the_collections() {
     let file = file.to_str().expect("UTF-8");
     // The file size limit is reached within the long list.
     let mut limited = Command::new("bash");
-    let script = "trap '' XFSZ; ulimit -f 1100; exec \"$0\" export \"$1\" --url \"$2\"";
+    let script =
+        "trap '' XFSZ; ulimit -f 1100; exec \"$0\" export \"$1\" --allow-changes --url \"$2\"";
     limited.env_clear().args(["-c", script, env!("CARGO_BIN_EXE_kvstore"), file, &server.url]);
     let output = run(limited, b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("after writing 2 entries"), "{}", text(&output.stderr));
 
     expect_exit(&server.client(&["put", "too-late", "v"], b""), 0);
-    let resumed = server.client(&["export", file, "--resume"], b"");
-    assert_eq!(expect_exit(&resumed, 2), "4 entries exported\n");
-    assert!(text(&resumed.stderr).contains("\"too-late\" changed"), "{resumed:?}");
+    let resumed = server.client(&["export", file, "--resume", "--allow-changes"], b"");
+    assert_eq!(expect_exit(&resumed, 0), "4 entries exported\n");
     assert!(std::fs::read_to_string(file).expect("the export") == complete);
     assert_eq!(out.path().read_dir().expect("a directory").count(), 1);
     server.stop();

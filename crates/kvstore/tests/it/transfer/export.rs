@@ -229,9 +229,9 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
     for name in ["all.ndjson", "all.ndjson.gz", "all.ndjson.zst"] {
         let outside = dir.path().join(name);
         let script = format!(
-            "$K export {name}; echo code $?; ls -A; $K import --dry-run - <{name}.part; $K export \
-             {name}; echo code $?; mount -o remount,size=64m \"$PWD\"; printf torn >>{name}.part; \
-             $K export {name} --resume; echo code $?; ls -A; cp {name} '{}'",
+            "E=\"$K export {name} --allow-changes\"; $E; echo code $?; ls -A; $K import --dry-run - \
+             <{name}.part; $E; echo code $?; mount -o remount,size=64m \"$PWD\"; printf torn \
+             >>{name}.part; $E --resume; echo code $?; ls -A; cp {name} '{}'",
             outside.display()
         );
         let output = run_on_small_disk(&dir, &server, &script);
@@ -242,7 +242,7 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
             .expect("a count");
         assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{stderr}");
         let expected = format!(
-            "code 2\n{name}.export-state\n{name}.export-state.revisions\n{name}.part\n{counted} \
+            "code 2\n{name}.export-state\n{name}.part\n{counted} \
              read: {counted} would be stored, 0 had expired, 0 can't be stored\ncode 2\n12000 \
              entries exported\ncode 0\n{name}\n"
         );
@@ -270,21 +270,15 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
 }
 
 #[test]
-fn resumed_export_keeps_its_file_but_fails_if_an_exported_key_has_changed() {
+fn failed_snapshot_leaves_no_file_and_is_not_continued() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
-    for (write, key) in
-        [("put k00001 new", "k00001"), ("delete k00002", "k00002"), ("put a 1", "a")]
-    {
-        let script = format!(
-            "$K export all; $K {write} >/dev/null; mount -o remount,size=64m \"$PWD\"; $K export all \
-             --resume >/dev/null; echo code $?; ls -A"
-        );
-        let output = run_on_small_disk(&dir, &server, &script);
-        let stderr = text(&output.stderr);
-        assert_eq!(expect_exit(&output, 0), "code 2\nall\n", "{stderr}");
-        assert!(stderr.contains(&format!("the key \"{key}\" changed")), "{stderr}");
-    }
+    let script = "$K export all; echo code $?; ls -A; $K delete k00002 >/dev/null; mount -o \
+        remount,size=64m \"$PWD\"; $K export all --resume; ls -A; $K export | cmp - all";
+    let output = run_on_small_disk(&dir, &server, script);
+    let stderr = text(&output.stderr);
+    assert_eq!(expect_exit(&output, 0), "code 2\n11999 entries exported\nall\n", "{stderr}");
+    assert!(stderr.contains("; run it again"), "{stderr}");
 }
 
 /// Resuming with different options would silently mix the entries of two exports in one file.
@@ -292,11 +286,11 @@ fn resumed_export_keeps_its_file_but_fails_if_an_exported_key_has_changed() {
 fn export_cannot_be_resumed_with_different_options() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
-    let script = "$K export all --prefix k; before=$(cksum <all.part); for other in '--prefix \
-        k01' '--prefix k --start k00001' '--prefix k --end k1' '--prefix k --with-metadata' \
-        '--prefix k --url http://localhost:1' ''; do $K export all --resume $other; echo code $?; \
-        done; [ \"$before\" = \"$(cksum <all.part)\" ] && ls -A; rm all.export-state; $K export \
-        all --prefix k --resume; echo code $?";
+    let script = "E=\"$K export all --allow-changes\"; $E --prefix k; before=$(cksum <all.part); \
+        for other in '--prefix k01' '--prefix k --start k00001' '--prefix k --end k1' '--prefix k \
+        --with-metadata' '--prefix k --url http://localhost:1' ''; do $E --resume $other; echo code \
+        $?; done; $K export all --prefix k --resume; echo code $?; [ \"$before\" = \"$(cksum \
+        <all.part)\" ] && ls -A; rm all.export-state; $E --prefix k --resume; echo code $?";
     // Use a second host name for the same server.
     let script =
         script.replace("http://localhost:1", &server.url.replace("127.0.0.1", "localhost"));
@@ -304,22 +298,20 @@ fn export_cannot_be_resumed_with_different_options() {
     let stderr = text(&output.stderr);
     assert_eq!(
         expect_exit(&output, 0),
-        format!(
-            "{}all.export-state\nall.export-state.revisions\nall.part\ncode 2\n",
-            "code 2\n".repeat(6)
-        ),
+        format!("{}all.export-state\nall.part\ncode 2\n", "code 2\n".repeat(7)),
         "{stderr}"
     );
     let url = &server.url;
     for other in [
         format!(
-            "used {url} --prefix \"k\", but this one uses {url} --prefix \"k01\"; resume with the \
-             original options, or start over with --force"
+            "used {url} --prefix \"k\" --allow-changes, but this one uses {url} --prefix \"k01\" \
+             --allow-changes; resume with the original options, or start over with --force"
         ),
         format!("this one uses {url} --prefix \"k\" --start \"k00001\""),
         format!("this one uses {url} --prefix \"k\" --end \"k1\""),
         format!("this one uses {url} --prefix \"k\" --with-metadata"),
-        format!("this one uses {url};"),
+        format!("this one uses {url} --allow-changes;"),
+        format!("this one uses {url} --prefix \"k\";"),
         ".export-state is missing, so ".to_owned(),
     ] {
         assert!(stderr.contains(&other), "{other} is missing from {stderr}");
@@ -369,13 +361,14 @@ fn existing_file_is_replaced_only_by_a_complete_export() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
     let script = "echo old >all; chmod 600 all; $K export all; echo code $?; $K export all \
-        --resume; echo code $?; $K export all --force; echo code $?; cat all; mount -o \
-        remount,size=64m \"$PWD\"; $K export all --resume; echo code $?; ls -A; wc -l <all; stat \
+        --resume; echo code $?; $K export all --force; echo code $?; cat all; $K export all --force \
+        --allow-changes; cat all; mount -o remount,size=64m \"$PWD\"; $K export all --resume \
+        --allow-changes; echo code $?; ls -A; wc -l <all; stat \
         -c %a all; $K export all --force --prefix k0000; cat all | wc -l; mkdir folder; $K export \
         folder --force; echo code $?";
     let output = run_on_small_disk(&dir, &server, script);
     let stderr = text(&output.stderr);
-    let expected = "code 2\ncode 2\ncode 2\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n\
+    let expected = "code 2\ncode 2\ncode 2\nold\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n\
         10 entries exported\n10\ncode 2\n";
     assert_eq!(expect_exit(&output, 0), expected, "{stderr}");
     assert!(

@@ -1,54 +1,46 @@
-//! Tests that an export exits with 0 only if its output matches a single moment.
+//! Tests that an export, and a page of a listing, match a single moment while other clients write.
 
 use std::{
     io::Read as _,
     process::{Child, Output, Stdio},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer, RedisServer};
+use serde_json::Value;
 
-use crate::{
-    server::changes::{changes, cursor},
-    support::{
-        backend::TestDatabase,
-        collections::{add, succeed},
-        deployments::{postgres_with_changes, test_each_deployment},
-        expiring_hashes::{FAR_MS, now_ms},
-        noise::noise,
-        resp_client::{LISTEN, RespClient, start},
-        running::{ServerProcess, eventually, expect_exit, kvstore, text},
-    },
+use crate::support::{
+    backend::TestDatabase,
+    collections::{KINDS, add, succeed, with_workers},
+    deployments::test_each_deployment,
+    expiring_hashes::{FAR_MS, now_ms},
+    resp_client::{LISTEN, RespClient, start},
+    running::{ServerProcess, eventually, expect_exit, kvstore, text},
 };
 
-test_each_deployment!(writes_in_the_range_fail_the_export, expiries_do_not_count);
+test_each_deployment!(
+    later_writes_are_not_exported,
+    exports_beside_a_writer_match_one_moment,
+    later_expiries_are_not_exported,
+    page_with_a_paged_hash_matches_one_moment,
+);
 
-#[test]
-fn second_listing_finds_the_same_writes() {
-    postgres_with_changes("off", writes_in_the_range_fail_the_export);
-}
-
-#[test]
-fn second_listing_ignores_the_same_expiries() {
-    postgres_with_changes("off", expiries_do_not_count);
-}
-
-/// An export that is blocked on its output. It has read the keys that start with `k:a`, but none
-/// that start with `k:z`.
-struct PausedExport {
+/// An export that is blocked on its output. The server has read the keys that start with `k:a`, but
+/// none that start with `k:z`.
+pub(super) struct PausedExport {
     child: Child,
     output: Vec<u8>,
 }
 
 impl PausedExport {
-    /// Stores more entries between those keys than the two pages that an export holds.
-    fn prepare(server: &ServerProcess) {
-        let value = "v".repeat(9_000);
-        let line = |number| format!("{{\"key\":\"k:m{number:04}\",\"value\":\"{value}\"}}\n");
-        let lines: String = (0..1_000).map(line).collect();
-        expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
+    /// Stores more bytes between those keys than the export and the buffers of its connection hold.
+    pub(super) fn prepare(wire: &mut RespClient) {
+        let value = "v".repeat(200_000);
+        for number in 0..120 {
+            succeed(wire, &format!("SET k:m{number:03} {value}"));
+        }
     }
 
-    fn start(server: &ServerProcess, options: &[&str]) -> Self {
+    pub(super) fn start(server: &ServerProcess, options: &[&str]) -> Self {
         let mut command = kvstore(&[&["export", "--url", &server.url], options].concat());
         let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = piped.spawn().expect("a process");
@@ -58,155 +50,233 @@ impl PausedExport {
         Self { child, output }
     }
 
-    fn finish(self) -> Output {
+    pub(super) fn finish(self) -> Output {
         let mut result = self.child.wait_with_output().expect("an exit code");
         result.stdout.splice(..0, self.output);
         result
     }
 }
 
-#[track_caller]
-fn assert_changed(output: &Output, key: &str, case: &str) {
-    let message = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{case}: {message}");
-    for part in [&format!("\"{key}\" changed"), "kvstore backup", "pg_dump", "--allow-changes"] {
-        assert!(message.contains(part), "{case}: {message}");
+const FORMATS: [&[&str]; 3] = [&[], &["--with-metadata"], &["--format", "resp"]];
+
+fn export(server: &ServerProcess, options: &[&str]) -> String {
+    expect_exit(&server.client(&[&["export"], options].concat(), b""), 0)
+}
+
+/// Shortens the ballast, so that a failed comparison is readable.
+fn without_ballast(output: &str) -> String {
+    output.replace(&"v".repeat(200_000), "ballast")
+}
+
+fn load_library(wire: &mut RespClient, result: u32) {
+    let code =
+        format!("#!lua name=l\nredis.register_function('f', function() return {result} end)");
+    assert_eq!(wire.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code.as_bytes()]).to_string(), "l");
+}
+
+fn later_writes_are_not_exported(server: &ServerProcess, writer: &ServerProcess) {
+    let mut wire = RespClient::connect(writer);
+    PausedExport::prepare(&mut wire);
+    let with_ttls = format!("HSET k:z# f 1 g 2; HPEXPIREAT k:z# {FAR_MS} FIELDS 1 f");
+    let long_name = format!("k:z#{}", "n".repeat(300));
+    let large_hash = add("hash", "k:z#", 0..600);
+
+    // Each case has the commands before and during the export. `#` stands for its number.
+    let mut cases = vec![
+        ("SET k:z# 1".to_owned(), "RENAME k:z# k:a#".to_owned()),
+        ("SET k:a# 1 EX 9999".into(), "RENAME k:a# k:z#".into()),
+        ("RPUSH k:z# job next; RPUSH k:a# old".into(), "LMOVE k:z# k:a# LEFT RIGHT".into()),
+        ("MSET k:a# 100 k:z# 0".into(), "MSET k:a# 0 k:z# 100".into()),
+        ("HSET k:z# f 1".into(), "EXPIRE k:z# 9999".into()),
+        (large_hash.clone(), "HSET k:z# f 1".into()),
+        (large_hash.clone(), "SET k:z# text".into()),
+        (with_ttls.clone(), "HPERSIST k:z# FIELDS 1 f".into()),
+        (format!("{large_hash}; {with_ttls}"), "HDEL k:z# f".into()),
+        (format!("SET {long_name} 1"), format!("DEL {long_name}")),
+        (
+            add("list", &long_name, 0..300) + &format!("; EXPIRE {long_name} 9999"),
+            format!("DEL {long_name}"),
+        ),
+        (
+            "XADD k:a# 1-1 f v; XGROUP CREATE k:a# g 0; XREADGROUP GROUP g c STREAMS k:a# >".into(),
+            "XACK k:a# g 1-1".into(),
+        ),
+    ];
+    for kind in KINDS {
+        cases.push((add(kind, "k:a#", 0..200), add(kind, "k:a#", 200..202)));
+        cases.push((add(kind, "k:a#", 0..200), "DEL k:a#".into()));
+    }
+    for (number, (before, _)) in cases.iter().enumerate() {
+        succeed(&mut wire, &before.replace('#', &number.to_string()));
+    }
+    load_library(&mut wire, 1);
+
+    let expected = FORMATS.map(|options| without_ballast(&export(server, options)));
+    assert_eq!(without_ballast(&export(server, &["--allow-changes"])), expected[0]);
+    let exports = FORMATS.map(|options| PausedExport::start(server, options));
+    for (number, (_, during)) in cases.iter().enumerate() {
+        succeed(&mut wire, &during.replace('#', &number.to_string()));
+    }
+    load_library(&mut wire, 2);
+
+    for (export, expected) in exports.into_iter().zip(expected) {
+        assert_eq!(without_ballast(&expect_exit(&export.finish(), 0)), expected);
     }
 }
 
-fn writes_in_the_range_fail_the_export(server: &ServerProcess, writer: &ServerProcess) {
-    PausedExport::prepare(writer);
+fn exports_beside_a_writer_match_one_moment(server: &ServerProcess, writer: &ServerProcess) {
     let mut wire = RespClient::connect(writer);
-    let with_ttls = format!("HSET k:a f 1 g 2; HPEXPIREAT k:a {FAR_MS} FIELDS 1 f");
-    let paged_with_ttls = format!("{}; {with_ttls}", add("hash", "k:a", 0..300));
+    wire.fill((0..2_000).map(|number| format!("n:m{number}")));
+    succeed(
+        &mut wire,
+        &format!("{}; {}", add("hash", "hash", 0..600), add("list", "list", 0..200)),
+    );
+    let step = "MULTI; INCR n:a; HINCRBY hash count 1; RPUSH list new; INCR n:z; EXEC";
+    succeed(&mut wire, step);
 
-    // Each case has the commands before and during the export, and the key that is reported.
-    for (before, during, key) in [
-        ("SET k:z 1", "RENAME k:z k:a", "k:a"),
-        ("SET k:a 1 EX 9999", "RENAME k:a k:z", "k:a"),
-        ("RPUSH k:z job next; RPUSH k:a old", "LMOVE k:z k:a LEFT RIGHT", "k:a"),
-        ("MSET k:a 100 k:z 0", "MSET k:a 0 k:z 100", "k:a"),
-        ("HSET k:a f 1 g 2", "HSET k:a f 2 g 1", "k:a"),
-        ("HSET k:a f 1", "EXPIRE k:a 9999", "k:a"),
-        (&add("list", "k:a", 0..300), "RENAME k:a k:b", "k:b"),
-        (&add("hash", "k:a", 0..300), "HSET k:a f 1", "k:a"),
-        (&with_ttls, "HDEL k:a f", "k:a"),
-        (&with_ttls, "HPERSIST k:a FIELDS 1 f", "k:a"),
-        (&with_ttls, "DEL k:a", "k:a"),
-        (&paged_with_ttls, "RENAME k:a k:b", "k:b"),
-    ] {
-        succeed(&mut wire, &format!("DEL k:a k:b k:z; {before}"));
-        let export = PausedExport::start(server, &["--prefix", "k:"]);
-        succeed(&mut wire, during);
+    with_workers([|| drop(succeed(&mut wire, step))], || {
+        for options in [FORMATS[0], FORMATS[1]].repeat(4) {
+            let output = export(server, options);
+            let lines: Vec<Value> = output.lines().map(json).collect();
+            let value = |key| &lines.iter().find(|line| line["key"] == key).expect(key)["value"];
 
-        let output = export.finish();
-        assert_changed(&output, key, during);
-        assert!(text(&output.stdout).contains("k:m0999"), "{during}");
-    }
-}
-
-fn expiries_do_not_count(server: &ServerProcess, writer: &ServerProcess) {
-    PausedExport::prepare(writer);
-    let mut wire = RespClient::connect(writer);
-    let mut hashes = Vec::new();
-    for place in ["k:a", "k:z"] {
-        for (name, fields) in [("only", 0), ("small", 2), ("paged", 300)] {
-            let key = format!("{place}-{name}");
-            succeed(&mut wire, &format!("HSET {key} soon 1; HSET {key}-later soon 1 later 2"));
-            succeed(&mut wire, &format!("HPEXPIREAT {key}-later {FAR_MS} FIELDS 1 later"));
-            for key in [key.clone(), format!("{key}-later")] {
-                if fields > 0 {
-                    succeed(&mut wire, &add("hash", &key, 0..fields));
-                }
-                hashes.push(key);
-            }
+            let pushed = Value::from(output.matches("\"new\"").count().to_string());
+            assert_eq!([value("n:a"), value("n:z"), &value("hash")["count"]], [&pushed; 3]);
         }
+
+        for _ in 0..2 {
+            let table = export(server, &["--prefix", "n:", "--format", "csv", "--columns"]);
+            let cells = |key| table.lines().find_map(|row| row.strip_prefix(key)).expect(key);
+            assert_eq!(cells("n:a,"), cells("n:z,"));
+        }
+    });
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).expect("JSON")
+}
+
+fn later_expiries_are_not_exported(server: &ServerProcess, writer: &ServerProcess) {
+    let mut wire = RespClient::connect(writer);
+    PausedExport::prepare(&mut wire);
+
+    // A busy machine may need longer to start the export before the deadline.
+    for lifetime_ms in [1_000, 4_000, 16_000] {
+        succeed(&mut wire, "DEL k:z-list k:z-paged");
+        succeed(&mut wire, &add("list", "k:z-list", 0..200));
+        succeed(&mut wire, &add("hash", "k:z-paged", 0..600));
+        let deadline = now_ms() + lifetime_ms;
+        let field = format!("PXAT {deadline} FIELDS 1 soon 1");
         succeed(
             &mut wire,
-            &format!("SET {place} 1; {}", add("list", &format!("{place}-list"), 0..300)),
+            &format!(
+                "SET k:z soon PXAT {deadline}; RPUSH k:z-list soon; PEXPIREAT k:z-list {deadline}; \
+             HSETEX k:z-small {field}; HSETEX k:z-paged {field}"
+            ),
         );
+
+        let paused = PausedExport::start(server, &[]);
+        if now_ms() >= deadline {
+            paused.finish();
+            continue;
+        }
+        let reads = "EXISTS k:z k:z-list k:z-small; HEXISTS k:z-paged soon";
+        eventually("the data expires", || wire.query(reads) == ":0; :0");
+
+        assert_eq!(expect_exit(&paused.finish(), 0).matches("\"soon\"").count(), 4);
+        assert_eq!(export(server, &["--prefix", "k:z"]).matches("\"soon\"").count(), 0);
+        return;
     }
+    panic!("no export has started in time");
+}
 
-    let deadline = now_ms() + 2_000;
-    let mut expiries = Vec::new();
-    expiries.extend(hashes.iter().map(|key| format!("HPEXPIREAT {key} {deadline} FIELDS 1 soon")));
-    expiries.extend(["k:a", "k:z", "k:a-list"].map(|key| format!("PEXPIREAT {key} {deadline}")));
-    succeed(&mut wire, &expiries.join("; "));
+fn page_with_a_paged_hash_matches_one_moment(server: &ServerProcess, writer: &ServerProcess) {
+    let mut wire = RespClient::connect(writer);
+    succeed(&mut wire, &add("hash", "hash", 0..600));
+    succeed(&mut wire, &format!("SET large {}", "v".repeat(10_000)));
 
-    let exports = [&[][..], &["--with-metadata"], &["--format", "resp"]]
-        .map(|options| PausedExport::start(server, options));
-    // `SCAN` lists a hash until the server has deleted its last field.
-    eventually("the fields are deleted", || {
-        wire.query("SCAN 0 MATCH k:?-only COUNT 5000").matches("only").count() == 0
+    for expiring_field in ["", "HSETEX hash PX 1 FIELDS 1 soon 1; "] {
+        let step = format!("MULTI; INCR a; HINCRBY hash count 1; {expiring_field}INCR z; EXEC");
+        succeed(&mut wire, &step);
+
+        with_workers([|| drop(succeed(&mut wire, &step))], || {
+            for query in ["", "?reverse=true", "?keys_only=true"].repeat(15) {
+                let response = server.http_get(&format!("/kv-store/v1/kv/{query}"));
+                let page = json(response.split_once("\r\n\r\n").expect("a body").1);
+                assert_one_moment(&page, query.contains("keys_only"));
+            }
+        });
+    }
+}
+
+/// Checks the entries that one commit writes together. A page may end before some of them.
+fn assert_one_moment(page: &Value, is_keys_only: bool) {
+    let entries = page["results"].as_array().expect("a page");
+    assert!(entries.len() == 4 || page["has_more"] == true, "{page}");
+    assert!(entries.iter().all(|entry| entry["value"].is_null() == is_keys_only), "{page}");
+
+    let counts = entries.iter().filter_map(|entry| match entry["key"].as_str() {
+        Some("hash") => Some(&entry["value"]["count"]),
+        Some("a" | "z") => Some(&entry["value"]),
+        _ => None,
     });
+    let counts = Vec::from_iter(counts);
+    assert!(counts.iter().all(|count| *count == counts[0]), "{counts:?}");
+}
+
+#[test]
+fn later_writes_are_not_exported_through_a_pooler_and_a_cache() {
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let pooler = PgBouncer::start(postgres.port(), PoolMode::Transaction, 20).expect("a pooler");
+    let redis = RedisServer::start(&[]).expect("Redis starts");
+    let database = postgres.create_database().expect("a database");
+
+    let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
+    let url = pooler.url(database.rsplit('/').next().expect("a name"));
+    command.args(LISTEN).env("KVSTORE_DATABASE_URL", url).env("REDIS_URL", redis.url());
+    let server = ServerProcess::start_command(command);
+    server.wait_for("the cache is on");
+    later_writes_are_not_exported(&server, &server);
+}
+
+#[test]
+fn exports_outlast_the_idle_limit_and_leave_the_pool_to_other_requests() {
+    let database = TestDatabase::create();
+    let server = database.start_node(&[&LISTEN[..], &["--database-connections", "2"]].concat());
+    let mut wire = RespClient::connect(&server);
+    PausedExport::prepare(&mut wire);
+    let expected = export(&server, &[]);
+
+    let exports = [(); 3].map(|()| PausedExport::start(&server, &[]));
+    let idle = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+        AND state = 'idle in transaction' AND state_change < now() - interval '6 s'";
+    eventually("the snapshots are idle", || database.sql(idle).trim() == "3");
+    succeed(&mut wire, "SET k:z 1; GET k:z");
 
     for export in exports {
-        expect_exit(&export.finish(), 0);
+        assert!(expect_exit(&export.finish(), 0) == expected);
     }
-}
-
-/// The deletion of these fields follows the listing, which no longer shows that they had a TTL.
-#[test]
-fn fields_that_expire_just_before_the_listing_do_not_count() {
-    let (server, _dir) = start(&[]);
-    let mut wire = RespClient::connect(&server);
-    for round in 0..5 {
-        let commands = (0..100).map(|number| {
-            let key = format!("{round}:{number}");
-            let kept = if number % 2 == 0 { " kept 1" } else { "" };
-            format!("HSET {key} soon 1{kept}; HPEXPIRE {key} {} FIELDS 1 soon", 1 + number % 40)
-        });
-        succeed(&mut wire, &commands.collect::<Vec<_>>().join("; "));
-        expect_exit(&server.client(&["export"], b""), 0);
-    }
+    let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+        AND xact_start < now() - interval '6 s'";
+    eventually("the snapshots end", || database.sql(open).trim() == "0");
 }
 
 #[test]
-fn writes_that_the_output_has_or_does_not_cover_do_not_count() {
-    let (server, _dir) = start(&[]);
-    PausedExport::prepare(&server);
+fn collections_come_last_even_if_the_server_sends_some_early() {
+    let (server, _dir) = start(&["--memory-mb", "64"]);
     let mut wire = RespClient::connect(&server);
-
-    for (options, during) in [
-        (&["--prefix", "k:"][..], "MSET j 1 l 1"),
-        (&["--start", "k:b", "--end", "k:y"], "MSET k:a 1 k:z 1"),
-        (&["--start", "k:b"], "DEL k:a"),
-        (&[], "PUBLISH news hello; SET k:z 2; SET k:a 1; DEL k:a"),
-        (&["--allow-changes"], "RENAME k:z k:a"),
-    ] {
-        let export = PausedExport::start(&server, options);
-        succeed(&mut wire, during);
-        expect_exit(&export.finish(), 0);
+    let (padding, element) = ("\u{1f511}".repeat(240), "e".repeat(4_200));
+    for first in (0..1_500).step_by(100) {
+        let pushes = (first..first + 100).map(|n| format!("RPUSH {n:04}{padding} {element}"));
+        succeed(&mut wire, &Vec::from_iter(pushes).join("; "));
     }
-}
+    succeed(&mut wire, "SET z last");
 
-#[test]
-fn discarded_changes_are_replaced_by_a_second_listing() {
-    let database = TestDatabase::create();
-    let server = database.start_node(&[&LISTEN[..], &["--changes-kept-mb", "1"]].concat());
-    PausedExport::prepare(&server);
-    let mut wire = RespClient::connect(&server);
-
-    for (during, is_in_range) in [("SET j 1", false), ("SET k:a 1", true)] {
-        let export = PausedExport::start(&server, &["--prefix", "k:"]);
-        let position = cursor(&changes(&server, ""));
-        let pid = Pid::from_child(&export.child);
-        kill_process(pid, Signal::STOP).expect("a stopped process");
-
-        succeed(&mut wire, during);
-        for _ in 0..5 {
-            wire.call(&[b"SET", b"ballast", &noise(1, 1 << 20)]);
-        }
-        let request = format!("/kv-store/v1/changes/?prefix=k&cursor={position}");
-        eventually("the changes are discarded", || server.http_get(&request).contains(" 410 "));
-        kill_process(pid, Signal::CONT).expect("a running process");
-
-        let output = export.finish();
-        if is_in_range {
-            assert_changed(&output, "k:a", during);
-        } else {
-            expect_exit(&output, 0);
-        }
+    let response = server.http_get("/kv-store/v1/export/");
+    assert!(response.find("\"kind\":\"elements\"") < response.rfind("\"kind\":\"entries\""));
+    for options in FORMATS {
+        let paged = export(&server, &[options, &["--allow-changes"]].concat());
+        assert!(export(&server, options) == paged, "{options:?}");
     }
 }
 
@@ -220,7 +290,7 @@ fn data_that_the_format_cannot_hold_fails_the_export() {
     for (format, loss) in [("resp", "an empty JSON object"), ("csv", "a long Redis name")] {
         let file = dir.path().join(format);
         let path = file.to_str().expect("UTF-8");
-        let output = server.client(&["export", path, "--format", format, "--allow-changes"], b"");
+        let output = server.client(&["export", path, "--format", format], b"");
 
         expect_exit(&output, 2);
         assert!(text(&output.stderr).contains(loss), "{output:?}");

@@ -252,7 +252,7 @@ fn hash_may_get_its_first_ttl_or_lose_its_last_during_an_export() {
 
     let field = format!("{:0300}", 3_999);
     for change in [expiring(&field, "v", FAR_MS), json!([field, "v"])] {
-        let mut command = kvstore(&["export", "--url", &source.url]);
+        let mut command = kvstore(&["export", "--allow-changes", "--url", &source.url]);
         command.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().expect("the export starts");
 
@@ -291,11 +291,12 @@ fn many_small_hashes_need_no_requests_of_their_own_and_can_be_resumed() {
 
         // Writing fails in the middle of the hashes.
         let mut limited = Command::new("bash");
-        let script = "trap '' XFSZ; ulimit -f 700; exec \"$0\" export \"$@\"";
+        let script = "trap '' XFSZ; ulimit -f 700; exec \"$0\" export --allow-changes \"$@\"";
         limited.env_clear().args(["-c", script, BINARY, &file, options, "--url", &server.url]);
         expect_exit(&run(limited, b""), 2);
 
-        assert_eq!(export(&server, &[&file, options, "--resume"]), "1001 entries exported\n");
+        let resumed = export(&server, &[&file, options, "--resume", "--allow-changes"]);
+        assert_eq!(resumed, "1001 entries exported\n");
         assert!(fs::read_to_string(file).expect("the export") == complete, "{options}");
     }
 
@@ -319,15 +320,17 @@ fn export_resumes_between_the_postponed_hashes() {
 
     // The limit allows all postponed lines, but not the whole output.
     let mut limited = Command::new("bash");
-    let script = "trap '' XFSZ; ulimit -f 800; exec \"$0\" export --with-metadata \"$@\"";
+    let script =
+        "trap '' XFSZ; ulimit -f 800; exec \"$0\" export --with-metadata --allow-changes \"$@\"";
     limited.env_clear().args(["-c", script, BINARY, &file, "--url", &server.url]);
     let output = run(limited, b"");
     assert!(text(&output.stderr).contains("cannot write the entries"), "{output:?}");
 
     call(&server, "DELETE kv/?prefix=h", &Value::Null);
-    // The postponed lines need no server, but the export reports that their keys are gone.
-    let resumed = server.client(&["export", &file, "--with-metadata", "--resume"], b"");
-    assert_eq!(expect_exit(&resumed, 2), "601 entries exported\n");
+    // The postponed lines need no server.
+    let resumed =
+        server.client(&["export", &file, "--with-metadata", "--allow-changes", "--resume"], b"");
+    assert_eq!(expect_exit(&resumed, 0), "601 entries exported\n");
     assert!(fs::read_to_string(file).expect("the export") == complete);
 }
 

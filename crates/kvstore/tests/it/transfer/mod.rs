@@ -6,6 +6,7 @@ mod database_exports;
 mod django;
 mod export;
 mod export_changes;
+mod export_failures;
 mod field_ttl_exports;
 mod function_libraries;
 mod import;

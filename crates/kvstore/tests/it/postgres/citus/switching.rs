@@ -37,7 +37,11 @@ fn increment(node: &ServerProcess, key: &str, idempotency_key: &str) -> (u16, St
 }
 
 fn export(node: &ServerProcess) -> Vec<u8> {
-    let output = node.client(&["export", "--with-metadata"], b"");
+    let refused = node.client(&["export"], b"");
+    assert!(refused.status.code() == Some(2) && refused.stdout.is_empty(), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("add --allow-changes"));
+
+    let output = node.client(&["export", "--with-metadata", "--allow-changes"], b"");
     assert!(output.status.success() && !output.stdout.is_empty());
     output.stdout
 }
