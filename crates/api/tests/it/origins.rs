@@ -41,8 +41,10 @@ async fn cross_origin_page_cannot_write() {
             );
         }
         server.call("GET", A, headers, b"").await.problem(404, "key-not-found");
-        // The page could not read the backup, but the server would still do the work.
-        server.call("GET", "/kv-store/v1/backup/", headers, b"").await.problem(403, "cross-origin");
+        // The page could not read these responses, but the server would still do the work.
+        for path in ["/kv-store/v1/backup/", "/kv-store/v1/export/"] {
+            server.call("GET", path, headers, b"").await.problem(403, "cross-origin");
+        }
     }
     assert_eq!(server.list_all().await["count"], 0);
 }

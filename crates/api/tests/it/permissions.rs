@@ -193,6 +193,8 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
         "",
         RequiredPermission::Read,
     ),
+    ("GET /kv-store/v1/export/", "/export/?prefix=a/", "/export/", "", RequiredPermission::Read),
+    ("HEAD /kv-store/v1/export/", "/export/?prefix=a/", "/export/", "", RequiredPermission::Read),
     ("GET /kv-store/v1/backup/", "", "/backup/", "", RequiredPermission::Read),
     ("HEAD /kv-store/v1/backup/", "/backup/", "", "", RequiredPermission::Nothing),
     ("GET /kv-store/v1/cluster/members/", "/cluster/members/", "", "", RequiredPermission::Admin),

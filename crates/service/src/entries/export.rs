@@ -54,7 +54,7 @@ pub struct Export {
     _permit: OwnedSemaphorePermit,
 }
 
-/// What an export reads next.
+/// The kind of part that an export reads next.
 #[derive(Clone, Copy)]
 enum Stage {
     Entries,

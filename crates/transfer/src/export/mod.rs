@@ -137,7 +137,7 @@ impl ExportOptions {
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         partial_file: Option<&PartialFile>,
     ) -> anyhow::Result<PassOutcome> {
-        // The header precedes all rows, so the columns need a pass of their own.
+        // The header precedes all rows, so the columns need a separate pass.
         let needs_column_pass = self.columns && checkpoint.lock().columns.is_none();
         if needs_column_pass {
             let (columns, outcome) =

@@ -6,7 +6,7 @@
 //! 2. It takes each item from that queue with `next_deferred`. It passes finished lines to
 //!    `write_deferred_lines`. For a key, it passes each page of the collection to
 //!    `write_collection`.
-//!    The collections of a snapshot arrive by themselves instead, and go to `write_elements`.
+//!    The collections of a snapshot need no requests, and go to `write_elements`.
 //! 3. It passes any libraries of Redis functions to `write_libraries`, and calls `finish`.
 
 use std::{

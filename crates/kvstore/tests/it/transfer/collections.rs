@@ -132,9 +132,9 @@ fn store_long_list(server: &ServerProcess) {
     call(server, "POST elements/jobs/", &body);
 }
 
-/// Exports page by page to a pipe, and calls `change` after the first line of each attempt. The rest of the first
-/// page does not fit into the pipe, so the export cannot request the second page until `change` has
-/// returned.
+/// Exports page by page to a pipe, and calls `change` after the first line of each attempt. The rest
+/// of the first page does not fit into the pipe, so the export cannot request the second page until
+/// `change` has returned.
 fn export_while(server: &ServerProcess, mut change: impl FnMut(u32)) -> (String, Output) {
     let mut command = kvstore(&["export", "--allow-changes", "--url", &server.url]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -48,7 +48,7 @@ fn start_proxy(server: &ServerProcess, responses: Vec<String>) -> String {
     url
 }
 
-/// Returns a response that ends with its connection, so that only its lines show whether it is whole.
+/// Returns a response that ends with its connection, so that only its lines show its end.
 fn response(status: u16, media_type: &str, body: &str) -> String {
     format!("HTTP/1.1 {status} X\r\nContent-Type: {media_type}\r\nConnection: close\r\n\r\n{body}")
 }
