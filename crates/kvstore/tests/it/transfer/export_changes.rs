@@ -1,7 +1,8 @@
 //! Tests that an export, and a page of a listing, match a single moment while other clients write.
 
 use std::{
-    io::Read as _,
+    io::{Read as _, Write as _},
+    net::TcpStream,
     process::{Child, Output, Stdio},
 };
 
@@ -24,23 +25,30 @@ test_each_deployment!(
     page_with_a_paged_hash_matches_one_moment,
 );
 
-/// An export that is blocked on its output. The server has read the keys that start with `k:a`, but
-/// none that start with `k:z`.
+/// The number of keys that [`PausedExport::prepare`] stores.
+const BALLAST_KEYS: usize = 5_000;
+pub(super) const CLOSING_LINE: &str = "{\"kind\":\"end\"}";
+
+/// An export that is blocked on its output. The server has read the keys that start with `k:a`. It has
+/// read none that start with `k:z`, unless the buffers of the connection have grown very large.
 pub(super) struct PausedExport {
     child: Child,
     output: Vec<u8>,
 }
 
 impl PausedExport {
-    /// Stores more bytes between those keys than the export and the buffers of its connection hold.
+    /// Stores 20 MB between those keys.
     pub(super) fn prepare(wire: &mut RespClient) {
-        let value = "v".repeat(200_000);
-        for number in 0..120 {
-            succeed(wire, &format!("SET k:m{number:03} {value}"));
+        for first in (0..BALLAST_KEYS).step_by(500) {
+            let script = format!(
+                "for i = {first}, {first} + 499 do \
+                 redis.call('SET', string.format('k:m%04d', i), string.rep('v', 4000)) end"
+            );
+            assert_eq!(wire.eval(&script), "nil");
         }
     }
 
-    pub(super) fn start(server: &ServerProcess, options: &[&str]) -> Self {
+    fn start(server: &ServerProcess, options: &[&str]) -> Self {
         let mut command = kvstore(&[&["export", "--url", &server.url], options].concat());
         let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = piped.spawn().expect("a process");
@@ -50,10 +58,35 @@ impl PausedExport {
         Self { child, output }
     }
 
-    pub(super) fn finish(self) -> Output {
+    fn finish(self) -> Output {
         let mut result = self.child.wait_with_output().expect("an exit code");
         result.stdout.splice(..0, self.output);
         result
+    }
+}
+
+/// A request for an export that has read only its status. The buffers of its connection stay small, so
+/// the server cannot finish the data of [`PausedExport::prepare`].
+pub(super) struct StalledReader(TcpStream);
+
+impl StalledReader {
+    pub(super) fn start(server: &ServerProcess, query: &str, headers: &str) -> Self {
+        let mut stream = server.connect();
+        // HTTP/1.0 has no chunks, and closes the connection after the body.
+        let host = server.address();
+        write!(stream, "GET /kv-store/v1/export/{query} HTTP/1.0\r\nHost: {host}\r\n{headers}\r\n")
+            .expect("a request");
+
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).expect("a response");
+        assert!(status.ends_with(b" 200"), "{}", text(&status));
+        Self(stream)
+    }
+
+    pub(super) fn last_line(mut self) -> String {
+        let mut rest = String::new();
+        self.0.read_to_string(&mut rest).expect("the rest of the response");
+        rest.lines().next_back().expect("a line").to_owned()
     }
 }
 
@@ -63,9 +96,12 @@ fn export(server: &ServerProcess, options: &[&str]) -> String {
     expect_exit(&server.client(&[&["export"], options].concat(), b""), 0)
 }
 
-/// Shortens the ballast, so that a failed comparison is readable.
+/// Removes the lines of the ballast, so that a failed comparison is readable.
 fn without_ballast(output: &str) -> String {
-    output.replace(&"v".repeat(200_000), "ballast")
+    let is_ballast = |line: &&str| line.get(100..110) == Some("vvvvvvvvvv");
+    let (ballast, other_lines): (Vec<_>, Vec<_>) = output.lines().partition(is_ballast);
+    assert_eq!(ballast.len(), BALLAST_KEYS);
+    other_lines.join("\n")
 }
 
 fn load_library(wire: &mut RespClient, result: u32) {
@@ -119,8 +155,8 @@ fn later_writes_are_not_exported(server: &ServerProcess, writer: &ServerProcess)
     }
     load_library(&mut wire, 2);
 
-    for (export, expected) in exports.into_iter().zip(expected) {
-        assert_eq!(without_ballast(&expect_exit(&export.finish(), 0)), expected);
+    for (output, expected) in exports.map(PausedExport::finish).iter().zip(expected) {
+        assert_eq!(without_ballast(&expect_exit(output, 0)), expected);
     }
 }
 
@@ -140,8 +176,9 @@ fn exports_beside_a_writer_match_one_moment(server: &ServerProcess, writer: &Ser
             let lines: Vec<Value> = output.lines().map(json).collect();
             let value = |key| &lines.iter().find(|line| line["key"] == key).expect(key)["value"];
 
-            let pushed = Value::from(output.matches("\"new\"").count().to_string());
-            assert_eq!([value("n:a"), value("n:z"), &value("hash")["count"]], [&pushed; 3]);
+            let pushed = Some(output.matches("\"new\"").count() as u64);
+            let counters = [value("n:a"), value("n:z"), &value("hash")["count"]];
+            assert_eq!(counters.map(counter), [pushed; 3]);
         }
 
         for _ in 0..2 {
@@ -150,6 +187,11 @@ fn exports_beside_a_writer_match_one_moment(server: &ServerProcess, writer: &Ser
             assert_eq!(cells("n:a,"), cells("n:z,"));
         }
     });
+}
+
+/// Reads a counter, which is a string if it is the field of a hash.
+fn counter(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
 
 fn json(text: &str) -> Value {
@@ -161,7 +203,9 @@ fn later_expiries_are_not_exported(server: &ServerProcess, writer: &ServerProces
     PausedExport::prepare(&mut wire);
 
     // A busy machine may need longer to start the export before the deadline.
-    for lifetime_ms in [1_000, 4_000, 16_000] {
+    let mut lifetimes_ms = [1_000, 4_000, 16_000].into_iter();
+    loop {
+        let lifetime_ms = lifetimes_ms.next().expect("an export starts before the deadline");
         succeed(&mut wire, "DEL k:z-list k:z-paged");
         succeed(&mut wire, &add("list", "k:z-list", 0..200));
         succeed(&mut wire, &add("hash", "k:z-paged", 0..600));
@@ -183,11 +227,11 @@ fn later_expiries_are_not_exported(server: &ServerProcess, writer: &ServerProces
         let reads = "EXISTS k:z k:z-list k:z-small; HEXISTS k:z-paged soon";
         eventually("the data expires", || wire.query(reads) == ":0; :0");
 
-        assert_eq!(expect_exit(&paused.finish(), 0).matches("\"soon\"").count(), 4);
+        let output = without_ballast(&expect_exit(&paused.finish(), 0));
+        assert_eq!(output.matches("\"soon\"").count(), 4);
         assert_eq!(export(server, &["--prefix", "k:z"]).matches("\"soon\"").count(), 0);
         return;
     }
-    panic!("no export has started in time");
 }
 
 fn page_with_a_paged_hash_matches_one_moment(server: &ServerProcess, writer: &ServerProcess) {
@@ -216,12 +260,12 @@ fn assert_one_moment(page: &Value, is_keys_only: bool) {
     assert!(entries.iter().all(|entry| entry["value"].is_null() == is_keys_only), "{page}");
 
     let counts = entries.iter().filter_map(|entry| match entry["key"].as_str() {
-        Some("hash") => Some(&entry["value"]["count"]),
-        Some("a" | "z") => Some(&entry["value"]),
+        Some("hash") => entry.pointer("/value/count"),
+        Some("a" | "z") => entry.get("value"),
         _ => None,
     });
-    let counts = Vec::from_iter(counts);
-    assert!(counts.iter().all(|count| *count == counts[0]), "{counts:?}");
+    let counts = Vec::from_iter(counts.map(counter));
+    assert!(counts.iter().all(|count| Some(count) == counts.first()), "{counts:?}");
 }
 
 #[test]
@@ -245,17 +289,14 @@ fn exports_outlast_the_idle_limit_and_leave_the_pool_to_other_requests() {
     let server = database.start_node(&[&LISTEN[..], &["--database-connections", "2"]].concat());
     let mut wire = RespClient::connect(&server);
     PausedExport::prepare(&mut wire);
-    let expected = export(&server, &[]);
 
-    let exports = [(); 3].map(|()| PausedExport::start(&server, &[]));
+    let readers = [(); 3].map(|()| StalledReader::start(&server, "", ""));
     let idle = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
         AND state = 'idle in transaction' AND state_change < now() - interval '6 s'";
     eventually("the snapshots are idle", || database.sql(idle).trim() == "3");
     succeed(&mut wire, "SET k:z 1; GET k:z");
 
-    for export in exports {
-        assert!(expect_exit(&export.finish(), 0) == expected);
-    }
+    assert_eq!(readers.map(StalledReader::last_line), [CLOSING_LINE; 3]);
     let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
         AND xact_start < now() - interval '6 s'";
     eventually("the snapshots end", || database.sql(open).trim() == "0");

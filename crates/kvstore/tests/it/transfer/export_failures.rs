@@ -1,7 +1,7 @@
 //! Tests how an export of a snapshot is refused, ends early, and starts over.
 
 use std::{
-    io::{Read, Write},
+    io::Write,
     net::{TcpListener, TcpStream},
     process::{Output, Stdio},
 };
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::export_changes::PausedExport;
+use super::export_changes::{CLOSING_LINE, PausedExport, StalledReader};
 use crate::support::{
     collections::succeed,
     list_proxy::read_request,
@@ -176,19 +176,6 @@ fn resume_after_a_kill_starts_over() {
     assert_eq!(std::fs::read_to_string(out.path().join("file")).expect("a file"), EXPORTED);
 }
 
-/// Requests an export, and reads no more than its status.
-fn stalled_reader(server: &ServerProcess) -> TcpStream {
-    let mut stream = server.connect();
-    let request =
-        format!("GET /kv-store/v1/export/ HTTP/1.1\r\nHost: {}\r\n\r\n", server.address());
-    stream.write_all(request.as_bytes()).expect("a request");
-
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).expect("a response");
-    assert_eq!(&status, b"HTTP/1.1 200");
-    stream
-}
-
 #[test]
 fn fifth_export_is_rejected_until_a_reader_leaves() {
     let (server, _dir) = start(&[]);
@@ -196,13 +183,13 @@ fn fifth_export_is_rejected_until_a_reader_leaves() {
     PausedExport::prepare(&mut wire);
     let fifth = || server.http_get("/kv-store/v1/export/?prefix=none");
 
-    let mut readers = Vec::from([(); 4].map(|()| stalled_reader(&server)));
+    let mut readers = Vec::from([(); 4].map(|()| StalledReader::start(&server, "", "")));
     let rejected = fifth();
     assert!(rejected.contains(" 503 ") && rejected.contains("too_many_exports"), "{rejected}");
-    succeed(&mut wire, "SET k:z 1; GET k:m000");
+    succeed(&mut wire, "SET k:z 1; GET k:m0000");
 
     readers.pop();
-    eventually("an export is admitted", || fifth().contains("{\"kind\":\"end\"}\n"));
+    eventually("an export is admitted", || fifth().contains(CLOSING_LINE));
 }
 
 #[test]
@@ -210,9 +197,9 @@ fn stalled_readers_lose_their_snapshots() {
     let (server, _dir) = start(&[]);
     PausedExport::prepare(&mut RespClient::connect(&server));
 
-    let _readers = [(); 4].map(|()| stalled_reader(&server));
+    let _readers = [(); 4].map(|()| StalledReader::start(&server, "", ""));
     eventually("an export is admitted", || {
-        server.http_get("/kv-store/v1/export/?prefix=none").contains("{\"kind\":\"end\"}\n")
+        server.http_get("/kv-store/v1/export/?prefix=none").contains(CLOSING_LINE)
     });
 }
 
@@ -220,12 +207,12 @@ fn stalled_readers_lose_their_snapshots() {
 fn shutdown_ends_an_export_with_an_error() {
     let (mut server, _dir) = start(&[]);
     PausedExport::prepare(&mut RespClient::connect(&server));
-    let export = PausedExport::start(&server, &[]);
+    let reader = StalledReader::start(&server, "", "");
 
     server.signal(Signal::TERM);
     eventually("the listener closes", || TcpStream::connect(server.address()).is_err());
-    let output = export.finish();
-    assert!(!output.status.success() && !text(&output.stdout).contains("k:m119"));
+    let last_line = reader.last_line();
+    assert!(last_line.contains("\"reason\":\"shutting_down\""), "{last_line}");
     assert!(server.wait().success(), "{}", server.log());
 }
 
@@ -242,17 +229,18 @@ fn token_needs_to_read_the_range_until_the_end() {
         server.client(&[&["export", "--token", token.trim()], range].concat(), b"")
     };
 
-    assert_eq!(expect_exit(&export(&["--prefix", "k:m11"]), 0).lines().count(), 10);
+    assert_eq!(expect_exit(&export(&["--prefix", "k:m001"]), 0).lines().count(), 10);
     for range in [&[][..], &["--prefix", "k"], &["--start", "k:"]] {
         let output = export(range);
         assert!(output.stdout.is_empty() && text(&output.stderr).contains("HTTP 403"), "{range:?}");
     }
 
-    let paused = PausedExport::start(&server, &["--prefix", "k:", "--token", token.trim()]);
+    let authorization = format!("Authorization: Bearer {}\r\n", token.trim());
+    let reader = StalledReader::start(&server, "?prefix=k:", &authorization);
     expect_exit(&server.client(&["token", "revoke", "k", "--token", "root"], b""), 0);
-    let output = paused.finish();
-    assert!(!output.status.success() && !text(&output.stdout).contains("k:m119"));
-    assert!(text(&output.stderr).contains("HTTP 401"), "{}", text(&output.stderr));
+    let last_line = reader.last_line();
+    assert!(last_line.starts_with("{\"kind\":\"error\",\"problem\":{"), "{last_line}");
+    assert!(last_line.contains("\"status\":401"), "{last_line}");
 }
 
 #[test]
