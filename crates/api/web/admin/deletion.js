@@ -5,36 +5,43 @@
 // The entry of a paged collection does not contain its elements, so its deletion can't be undone and needs a confirmation that says so.
 
 import * as api from "./api.js";
-import { batches, itemOf } from "./batches.js";
+import { batches, hasPassed, itemOf } from "./batches.js";
+import { storeAtomically } from "./collections/append-lines.js";
 import { KINDS, lengthInWords } from "./collections/heads.js";
+import { pagedFieldArrays } from "./collections/paged-hashes.js";
 import { ask, mayDelete, offerUndo, tell } from "./dialogs.js";
 import { announce, reloadAll } from "./feed.js";
 import { object } from "./json.js";
+import { withProgress } from "./progress.js";
 import { itemMembers, parseEntry } from "./stored.js";
-import { counted, some } from "./words.js";
+import { counted, partOf, some } from "./words.js";
 
 /** What the page keeps for an undo. */
 const KEPT_KEYS_MAX = 10_000;
 const KEPT_CHARS_MAX = 64 << 20;
 const ATTEMPTS = 3;
 
-const NO_UNDO = "This can't be undone.";
+const KEEP_COPY = "To keep a copy, first use kvstore export.";
+const NO_UNDO = `This can't be undone. ${KEEP_COPY}`;
 const outlook = (count) => (count > KEPT_KEYS_MAX ? NO_UNDO : "You can undo it for ten seconds.");
 
-/** An entry of an answer as `{key, revision, expiresAt, head, json}`; `json` has the members that store it again. */
-function kept(text) {
+/** An entry of an answer as `{key, revision, expiresAt, head, json}`; `json` has the members that store it again.
+ * A paged hash that was read as a JSON object also has `hash`, with which it is stored in pages again. */
+async function kept(text) {
   const entry = parseEntry(text);
-  const { key, revision, head } = entry;
-  return { key, revision, expiresAt: entry.expiresAt && Date.parse(entry.expiresAt), head, json: object(itemMembers(entry)) };
+  const { key, revision, expiresAt, redisName, head } = entry;
+  const arrays = entry.form === "document" && await pagedFieldArrays(key, entry.value);
+  const hash = arrays && { type: "hash", arrays, redisName, expiresAt, replace: false };
+  return { key, revision, expiresAt, head, hash, json: object(itemMembers(entry)) };
 }
 
 /** The entries of those keys that exist. */
 async function* entriesOf(keys) {
-  for await (const text of api.entriesOf(keys)) yield kept(text);
+  for await (const text of api.entriesOf(keys)) yield await kept(text);
 }
 
 async function* entriesBelow(prefix) {
-  for await (const text of api.entriesBelow(prefix)) yield kept(text);
+  for await (const text of api.entriesBelow(prefix)) yield await kept(text);
 }
 
 /** All entries; null where they are more than the page keeps. */
@@ -90,21 +97,38 @@ async function restorePart(part) {
   return 0;
 }
 
+/** Stores a paged hash if its key is absent; gives the number of stored keys. */
+async function restoreHash({ key, hash }, report) {
+  try {
+    await storeAtomically(key, hash, report);
+    return 1;
+  } catch (error) {
+    if (error.status !== 412) throw error;
+    return 0;
+  }
+}
+
 /** The undo of a deletion. After a failure it can be called again, and goes on where it was.
  * If a write `isInDoubt`, a key that exists may never have been deleted, or may have been restored already. */
 function undoOf(entries, isInDoubt = false) {
-  const parts = [...batches(entries)];
+  const parts = [...batches(entries.filter(({ hash }) => !hash)), ...entries.filter(({ hash }) => hash).map((entry) => [entry])];
   let [restored, expired] = [0, 0];
+  const state = (share) => partOf(restored, `${counted(entries.length, "key")} restored`, share);
+  const restoreAll = async (report) => {
+    for (; parts.length; parts.shift()) {
+      report(state());
+      const live = parts[0].filter(({ expiresAt }) => !hasPassed(expiresAt));
+      const count = await (live[0]?.hash ? restoreHash(live[0], (share) => report(state(share))) : restorePart(live));
+      restored += count;
+      expired += parts[0].length - live.length;
+    }
+  };
   return async () => {
     try {
-      for (; parts.length; parts.shift()) {
-        const live = parts[0].filter(({ expiresAt }) => !expiresAt || expiresAt > Date.now());
-        restored += await restorePart(live);
-        expired += parts[0].length - live.length;
-      }
+      await withProgress("Undo", restoreAll);
     } catch (error) {
       isInDoubt ||= error instanceof api.OutcomeUnknown;
-      throw error;
+      throw restored ? new Error(`${state()}. ${error.message} Choose Undo again to restore the others.`, { cause: error }) : error;
     } finally {
       reloadAll();
     }
@@ -121,7 +145,12 @@ async function deleteWithUndo(entries) {
   const deleted = [];
   let inDoubt = [];
   try {
-    for (const part of batches(entries)) deleted.push(...await deletePart(part));
+    await withProgress("Deletion", async (report) => {
+      for (const part of batches(entries)) {
+        report(partOf(deleted.length, `${counted(entries.length, "key")} deleted`));
+        deleted.push(...await deletePart(part));
+      }
+    });
   } catch (error) {
     inDoubt = error.entries ?? [];
     throw error;
@@ -143,7 +172,7 @@ async function deleteWithUndo(entries) {
 /** Asks whether to go on if the entries include paged collections. */
 async function mayLosePaged(entries) {
   const paged = keysOf(entries.filter(isPaged));
-  const text = `Undo can't restore collections that are stored in pages or have field TTLs: ${some(paged)}.`;
+  const text = `Undo can't restore collections that are stored in pages or have field TTLs: ${some(paged)}. ${KEEP_COPY}`;
   return !paged.length || ask({ title: `Delete ${counted(paged.length, "collection")} without undo?`, text, ok: "Delete", danger: true });
 }
 
@@ -169,10 +198,10 @@ async function deleteMany({ total, which, entries, forGood, isRange }) {
   if (all === null && !(await (isRange ? confirmRange(total, "They are too many or too large for the browser to keep for undo.") : ask(question)))) return false;
   let done = 0;
   try {
-    await forGood((number) => {
+    await withProgress("Deletion", (report) => forGood((number) => {
       done = number;
-      tell(`${done.toLocaleString("en")} deleted…`);
-    });
+      report(`${counted(done, "key")} deleted`);
+    }));
     tell(`${counted(done, "key")} deleted.`);
   } catch (error) {
     throw done ? new Error(`${counted(done, "key")} deleted before an error. ${error.message}`, { cause: error }) : error;

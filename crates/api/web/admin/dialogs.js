@@ -2,12 +2,14 @@
 
 import { Unreachable } from "./api.js";
 import { noteOpenedDialog } from "./gestures.js";
+import { Progress, takeInterruption } from "./progress.js";
 import { withBytes } from "./redis/escapes.js";
 import { Shared, useShared } from "./shared.js";
 import { html, useLayoutEffect, useRef, useState } from "./preact.js";
 
 const dialogs = new Shared([]);
-const message = new Shared(null);
+const interruption = takeInterruption();
+const message = new Shared(interruption && { text: interruption, isBad: true });
 
 /** Shows a dialog; gives what its content hands to `close`, or null where it was left. If it `isMandatory`, the user cannot leave it. */
 export const open = (content, properties = {}) =>
@@ -123,6 +125,9 @@ const UNDO_MS = 10_000;
 const UNDOS_MAX = 3;
 const undos = new Shared([]);
 
+// After a failure, the offer may hold the only copy of the keys.
+addEventListener("beforeunload", (event) => { if (undos.value.some(({ stays }) => stays)) event.preventDefault(); });
+
 const withdraw = (offer) => undos.set(undos.value.filter((other) => other !== offer));
 
 /** Says what was done, with a button that takes it back. Other messages do not displace it.
@@ -149,6 +154,7 @@ export function Messages() {
   return html`<div class="toasts" role="status">
     <p id="message" class=${said?.isBad && "bad"} hidden=${!said}><span>${said && withBytes(said.text)}</span>
       ${said?.isBad && html`<button type="button" class="plain" aria-label="Close" onClick=${() => message.set(null)}>✕</button>`}</p>
+    <${Progress} />
     ${useShared(undos).map((offer) => html`<p class="undo" key=${offer} style=${{ "--lasts": `${offer.stays ? 0 : UNDO_MS}ms` }}>${offer.text}
       <button type="button" class="plain" title="Ctrl+Z" onClick=${() => takeUndo(offer)}>Undo</button>
       ${offer.stays && html`<button type="button" class="plain" aria-label="Close" onClick=${() => withdraw(offer)}>✕</button>`}</p>`)}

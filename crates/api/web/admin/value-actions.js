@@ -7,6 +7,7 @@ import { copy } from "./clipboard.js";
 import { readAsJson } from "./collections/contents.js";
 import { readStored } from "./collections/field-ttls.js";
 import { KINDS, kindOf, parseHead, whyPaged } from "./collections/heads.js";
+import { pagedFieldArrays } from "./collections/paged-hashes.js";
 import { COLLECTION_SNIPPETS } from "./collections/snippets.js";
 import { deleteKey } from "./deletion.js";
 import { ask, attempt, tell } from "./dialogs.js";
@@ -24,6 +25,9 @@ const TYPES = ["application/json", "text/plain", "text/html", "text/markdown", "
 /** The limits for all elements of a collection together. */
 const COPIED_CHARS_MAX = 16 << 20;
 const DOWNLOADED_CHARS_MAX = 512 << 20;
+
+/** Stands for the head of a paged hash that a read returns as a JSON object. */
+const PAGED_HASH = { kind: "hash", isPaged: true };
 
 const WHY_NO_FILE = "can't be replaced with a file, because that would discard its elements. Delete the key first.";
 const WHY_NO_TYPE = "has a fixed media type, which identifies it as a collection.";
@@ -83,8 +87,8 @@ async function changeType(key, about) {
 }
 
 /** Stores the value under another name, and removes the old one in the same step unless it is to stay. */
-async function rename(key, { collection }, { keepsOld, taken }) {
-  rejectPaged(collection, keepsOld);
+async function rename(key, { collection, fields }, { keepsOld, taken }) {
+  rejectPaged(fields ? PAGED_HASH : collection, keepsOld);
   const field = { label: "New name", value: escapeName(taken ?? key), wrong: taken && `The key ${JSON.stringify(taken)} already exists.`, maxLength: ESCAPED_NAME_CHARS_MAX };
   const typed = await ask({ title: keepsOld ? "Duplicate this key" : "Rename this key", field, ok: keepsOld ? "Duplicate" : "Rename" });
   if (typed === null || typed === escapeName(key)) return;
@@ -94,6 +98,7 @@ async function rename(key, { collection }, { keepsOld, taken }) {
   const { bytes, revision, type } = await readStored(key);
   // The key may have changed while the dialog was open.
   rejectPaged(parseHead(type, bytes), keepsOld);
+  if (type === "application/json" && await pagedFieldArrays(key, text(bytes))) rejectPaged(PAGED_HASH, keepsOld);
   if (!about || (keepsOld ? kindOf(type) !== kindOf(about.content_type) : revision !== about.revision)) stale({ status: 412 });
   const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, expires_at: about.expires_at, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);

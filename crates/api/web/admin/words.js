@@ -42,6 +42,9 @@ export const exact = (time) => `${new Date(time).toLocaleString(undefined, { dat
 
 export const counted = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
 
+/** "500 of 3,000 keys restored", and the share of the next one that is done, if it takes several requests. */
+export const partOf = (done, whole, share = 0) => `${done.toLocaleString("en")} of ${whole}${share ? `, and ${Math.floor(100 * share)}% of the next one` : ""}`;
+
 /** "1,234 keys", from a count that may not have ended. */
 export function keyCount(count) {
   if (!count) return "";

@@ -8,14 +8,41 @@ import { KINDS } from "./heads.js";
 
 /** @import { Contents } from "./contents.js" */
 /** @import { Head } from "./heads.js" */
-/** @typedef {{place: string, json: string, expiresAt: number | undefined}} Append */
+/** @typedef {{place: string, json: string, expiresAt: string | undefined}} Append */
 
 const LINE_FIELDS = ["key", "redis_name", "append", "expires_at"];
 const APPEND_FIELDS = ["type", "replace", "last_id", "elements", "groups"];
 /** The server's limit for one request. */
 const ELEMENTS_MAX = 10_000;
+/** The size of the lines that an export writes. */
+const LINE_ELEMENTS = 1000;
+const LINE_BYTES = 1 << 20;
 /** The default limit for a request body, less room for the other fields. An import of a longer line would fail halfway. */
 const LINE_ELEMENTS_BYTES_MAX = (64 << 20) - 4096;
+
+/**
+ * Divides elements, given as JSON texts, into JSON arrays that each fit into one line or request. No elements give one empty array.
+ * @param {string[]} elements
+ * @returns {string[]}
+ */
+export function splitElements(elements) {
+  const encoder = new TextEncoder();
+  /** @type {string[][]} */
+  const arrays = [[]];
+  let bytes = 0;
+  for (const element of elements) {
+    const size = encoder.encode(element).length + ",".length;
+    const last = arrays[arrays.length - 1];
+    if (last.length === LINE_ELEMENTS || (last.length && bytes + size > LINE_BYTES)) {
+      arrays.push([element]);
+      bytes = size;
+    } else {
+      last.push(element);
+      bytes += size;
+    }
+  }
+  return arrays.map((array) => `[${array.join()}]`);
+}
 
 /**
  * Returns the elements of a collection, or null if it has been deleted since it was listed.
@@ -93,15 +120,36 @@ export function parseAppendLine(line) {
 }
 
 /**
+ * Stores a collection in one step, however many requests it takes. The server builds a hidden copy, and then moves it to the key.
+ * @param {string} key
+ * @param {{type: string, arrays: string[], redisName: string | null, expiresAt: string | null | undefined, replace: boolean}} collection
+ *   Without `replace`, this fails with the status 412 if the key exists.
+ * @param {(share: number) => void} report Receives the share of the elements that have been sent.
+ * @returns {Promise<void>}
+ */
+export async function storeAtomically(key, { type, arrays, redisName, expiresAt, replace }, report) {
+  const stage = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  for (const [at, elements] of arrays.entries()) {
+    await api.appendElements(key, `${JSON.stringify({ type, stage }).slice(0, -1)},"elements":${elements}}`);
+    report((at + 1) / arrays.length);
+  }
+
+  const commit = { type, stage, commit: true, replace, elements: [], redis_name: redisName ?? undefined, expires_at: expiresAt ?? undefined };
+  await api.appendElements(key, JSON.stringify(commit));
+}
+
+/**
  * Sends the lines of one collection in order.
  * @param {string} key
  * @param {Append[]} appends
+ * @param {(share: number) => void} report Receives the share of the lines that have been sent.
  * @returns {Promise<void>}
  */
-export async function importLines(key, appends) {
-  for (const append of appends) {
+export async function importLines(key, appends, report) {
+  for (const [at, append] of appends.entries()) {
     await api.appendElements(key, itemOf(append)).catch((error) => {
       throw new Error(`${append.place}: ${error.message} The collection ${JSON.stringify(key)} may be incomplete.`, { cause: error });
     });
+    report((at + 1) / appends.length);
   }
 }

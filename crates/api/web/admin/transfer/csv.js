@@ -8,9 +8,10 @@ function closingQuote(text, from) {
   throw new Error("a quote is not closed, so the cell extends to the end of the file");
 }
 
-/** The row that begins at `from`: its `cells`, and its `end`, after the line break. With `isPadded`, blanks around cells are dropped. */
+/** The row that begins at `from`: its `cells`, the `quotedColumns`, and its `end`, after the line break. With `isPadded`, blanks around cells are dropped. */
 export function readRow(text, from, { delimiter, isPadded }) {
   const cells = [];
+  const quotedColumns = [];
   let at = from;
   const skipPadding = () => { while (isPadded && isBlank(text[at], delimiter)) at += 1; };
   const isEnd = () => at >= text.length || text[at] === delimiter || text[at] === "\n" || text[at] === "\r";
@@ -18,6 +19,7 @@ export function readRow(text, from, { delimiter, isPadded }) {
     skipPadding();
     const start = at;
     if (text[at] === '"') {
+      quotedColumns.push(cells.length);
       at = closingQuote(text, start + 1) + 1;
       cells.push(text.slice(start + 1, at - 1).replaceAll('""', '"'));
       skipPadding();
@@ -28,7 +30,7 @@ export function readRow(text, from, { delimiter, isPadded }) {
       while (isPadded && end > start && isBlank(text[end - 1], delimiter)) end -= 1;
       cells.push(text.slice(start, end));
     }
-    if (text[at] !== delimiter) return { cells, end: at + (text.startsWith("\r\n", at) ? 2 : 1) };
+    if (text[at] !== delimiter) return { cells, quotedColumns, end: at + (text.startsWith("\r\n", at) ? 2 : 1) };
   }
 }
 

@@ -4,7 +4,8 @@ import * as api from "../api.js";
 import { ask, tell } from "../dialogs.js";
 import { choose, typeOfFile } from "../drop.js";
 import { announce } from "../feed.js";
-import { size, some } from "../words.js";
+import { withProgress } from "../progress.js";
+import { counted, partOf, size, some } from "../words.js";
 
 const IMPORTABLE = [".ndjson", ".jsonl", ".json", ".csv", ".tsv", ".txt"];
 const isImportable = (file) => IMPORTABLE.some((end) => file.name.toLowerCase().endsWith(end));
@@ -29,11 +30,15 @@ export async function storeFiles(files, prefix) {
     ok: "Store",
   });
   if (choice === "choice") await importFile(first, prefix);
-  if (choice !== "ok") return;
+  if (choice === "ok") await withProgress("Upload", (report) => upload(files, prefix, report));
+}
+
+async function upload(files, prefix, report) {
   const existing = [];
   const failures = [];
   let stored = 0;
   for (const [at, file] of files.entries()) {
+    report(partOf(stored, `${counted(files.length, "file")} stored`));
     const key = prefix + file.name;
     try {
       announce([{ type: "put", ...await api.write(key, file, { type: await typeOfFile(file), revision: 0 }) }]);

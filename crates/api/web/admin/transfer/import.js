@@ -60,7 +60,7 @@ export function examine(text, fileName, { delimiter } = {}) {
 }
 
 /**
- * The entries of a text that was examined: `{all, warnings}`. Options are `key`, `keyField`, `prefix`, `isMap` for JSON, and `numbers`, `delimiter`
+ * The entries of a text that was examined: `{all, libraries, warnings}`. Options are `key`, `keyField`, `prefix`, `isMap` for JSON, and `numbers`, `delimiter`
  * and `decimal` for tables. It throws at the first fault, with its place.
  */
 export function read(text, examined, options) {
@@ -70,5 +70,5 @@ export function read(text, examined, options) {
   if (examined.isTable && !header) throw new Error(examined.keys.length ? `The file has no column ${quoted(options.key)}.` : examined.question);
   const notes = header ? readTable(text, header, options, items) : readJson(examined, options, items);
   items.dropExpiredHashes();
-  return { all: items.all, warnings: [...(notes ?? []), ...items.warnings] };
+  return { all: items.all, libraries: items.libraries, warnings: [...(notes ?? []), ...items.warnings] };
 }

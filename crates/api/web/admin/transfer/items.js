@@ -1,7 +1,11 @@
 // The entries of an import, whatever form the file has: each is checked here, before anything is sent, and what is lost is counted.
 
+import { hasPassed } from "../batches.js";
 import { isAppendLine, parseAppendLine } from "../collections/append-lines.js";
+import { fieldArrays } from "../collections/paged-hashes.js";
 import { mistake, object } from "../json.js";
+import { databaseOf } from "../redis/databases.js";
+import { codeOfLine, isLibraryLine } from "./libraries.js";
 
 const KEY_CHARS_MAX = 255;
 const EXAMPLES_MAX = 5;
@@ -26,11 +30,12 @@ export function at(place, work) {
 /**
  * Refuses an entry that can only be stored by dropping or guessing something.
  * @param {string} key
- * @param {string} loss
+ * @param {string} cause Ends with what the command would do, such as "to drop it".
+ * @param {string} name The name of the loss in `crates/transfer/src/import/loss.rs`.
  * @returns {never}
  */
-export function refuseLoss(key, loss) {
-  throw new Error(`the entry ${quoted(key)} ${loss}; to import the file anyway, use kvstore import --skip-invalid on the command line`);
+export function refuseLoss(key, cause, name) {
+  throw new Error(`the entry ${quoted(key)} ${cause}, use kvstore import --accept-loss ${name}`);
 }
 
 /**
@@ -44,12 +49,15 @@ function respelledTime(text) {
   return ordered.replace(/(?: \+0000)? (?:UTC|GMT)$/u, "Z").replace(/^INFINITY$/u, "9999-12-31T00:00Z");
 }
 
-/** `{time, hasZone}` of RFC 3339 or an HTTP date, or of a date with perhaps a time of day, which is taken as UTC; null for anything else. */
+/** `{time, text, hasZone}` of RFC 3339 or an HTTP date, or of a date with perhaps a time of day, which is taken as UTC; null for anything else.
+ * `time` is in milliseconds, and `text` is in UTC and keeps the microseconds. */
 export function readTime(text) {
   const [, day, clock = "00:00", zone] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?)?$/u.exec(respelledTime(text.toUpperCase())) ?? [];
   const time = Date.parse(`${day}T${clock}${zone?.length === 3 ? `${zone}:00` : zone ?? "Z"}`);
   // JavaScript takes the 30th of February.
-  return Number.isNaN(time) || !new Date(day).toISOString().startsWith(day) ? null : { time, hasZone: Boolean(zone) };
+  if (Number.isNaN(time) || !new Date(day).toISOString().startsWith(day)) return null;
+  const microseconds = clock.split(".")[1]?.slice(3, 6) ?? "";
+  return { time, text: `${new Date(time).toISOString().slice(0, -1)}${microseconds}Z`, hasZone: Boolean(zone) };
 }
 
 function string(entry, name) {
@@ -62,7 +70,10 @@ function checkedKey(entry, prefix) {
   const given = string(entry, "key");
   if (!given) throw new Error("the key is empty");
   const key = prefix + given;
-  if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) throw new Error(`${prefix && "with the prefix, "}the key has more than ${KEY_CHARS_MAX} characters`);
+  if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) {
+    const remedy = prefix && (entry.has("redis_name") || databaseOf(prefix)) ? "; use kvstore import --prefix, which shortens Redis names" : "";
+    throw new Error(`${prefix && "with the prefix, "}the key has more than ${KEY_CHARS_MAX} characters${remedy}`);
+  }
   if (key.includes("\0") || !key.isWellFormed()) throw new Error("the key contains a NUL character or an unpaired surrogate");
   return key;
 }
@@ -133,11 +144,13 @@ function seconds(json) {
 }
 
 export class Items {
-  /** By key: `{key, place, json, expiresAt}`. A collection in lines has `appends`, and may have no `json`. */
+  /** By key: `{key, place, json, expiresAt}`. A collection in lines has `appends`, and may have no `json`. A paged hash also has `hash`. */
   #items = new Map();
   /** How many entries each warning is of. */
   #warnings = new Tally();
-  #seen = new Set();
+  /** The row of each key as text, or null for a collection in lines. */
+  #seen = new Map();
+  #libraries = new Set();
   #lastCollection;
   #prefix;
   /** The keys of expired collections, so that each is counted once. */
@@ -152,6 +165,11 @@ export class Items {
     return [...this.#items.values()];
   }
 
+  /** The code of each library of Redis functions. */
+  get libraries() {
+    return [...this.#libraries];
+  }
+
   /** Sentences, each with its count. */
   get warnings() {
     return this.#warnings.sentences((count, text) => `${count} ${count === "1" ? "entry" : "entries"} ${text}`);
@@ -164,10 +182,15 @@ export class Items {
     this.#warnings.add(text, key && quoted(whole.length > EXAMPLE_CHARS_MAX ? `${whole.slice(0, EXAMPLE_CHARS_MAX)}…` : whole));
   }
 
-  /** @param {string} key */
-  #checkRepetition(key) {
-    if (this.#seen.has(key)) refuseLoss(key, "has the same key as an earlier row");
-    this.#seen.add(key);
+  /**
+   * Throws if a key has had a different row. An exact repetition loses nothing.
+   * @param {string} key
+   * @param {string | null} row
+   */
+  #checkRepetition(key, row) {
+    const isLoss = this.#seen.has(key) && (row === null || this.#seen.get(key) !== row);
+    if (isLoss) refuseLoss(key, "has the same key as an earlier row; to keep only the last row for each key", "repeated-keys");
+    this.#seen.set(key, row);
   }
 
   /** Adds a key with the JSON of its value. */
@@ -177,6 +200,12 @@ export class Items {
 
   /** Adds an item, given as a Map of names and JSON texts. */
   add(entry, place) {
+    if (entry.get("large") === "true") throw new Error("the entry is too large for the browser; use kvstore import");
+    if (isLibraryLine(entry)) {
+      if (this.#prefix) this.warn("had a function library, which will not be stored because of the key prefix");
+      else this.#libraries.add(codeOfLine(entry));
+      return;
+    }
     if (isAppendLine(entry)) {
       this.#append(entry, place);
       return;
@@ -188,16 +217,20 @@ export class Items {
     checkEncoding(entry);
     checkContentType(entry);
     const { ttl, expiresAt } = this.#expiry(entry);
-    const hasExpired = expiresAt <= Date.now();
-    this.#checkRepetition(key);
-    if (hasExpired) {
-      this.warn("had expired, and will not be stored");
-      return;
-    }
     const kept = [["key", quoted(key)], ["value", entry.get("value")]];
     for (const name of ["encoding", "content_type", "redis_name"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
     if (ttl) kept.push(["ttl", String(ttl)]);
-    this.#items.set(key, { key, place, json: object(kept), expiresAt });
+    const json = object(kept);
+    this.#checkRepetition(key, expiresAt ? json + expiresAt : json);
+    if (hasPassed(expiresAt)) {
+      this.warn("had expired, and will not be stored");
+      return;
+    }
+
+    // Appends cannot carry a relative TTL from the first request to the last.
+    const arrays = entry.get("paged") === "true" && !ttl && fieldArrays(entry.get("value"));
+    const hash = arrays && { type: "hash", arrays, redisName: string(entry, "redis_name"), expiresAt, replace: true };
+    this.#items.set(key, { key, place, json, expiresAt, hash });
   }
 
   /** Adds a line with elements of a collection. */
@@ -207,13 +240,14 @@ export class Items {
     const { type, elements } = JSON.parse(json);
     // Zero is what some programs write for a field that does not expire.
     if (type === "hash" && elements.some((field) => Array.isArray(field) && /^0+$/u.test(field[2]))) throw new Error("a field has an invalid expiry time, which must be later than 1970-01-01");
-    const { ttl, expiresAt = ttl && Date.now() + 1000 * ttl } = this.#expiry(entry);
-    if (replaces && key !== this.#lastCollection) this.#checkRepetition(key);
+    const { expiresAt } = this.#expiry(entry);
+    if (replaces && key !== this.#lastCollection) this.#checkRepetition(key, null);
+    this.#seen.set(key, null);
     this.#lastCollection = key;
     if (replaces) this.#items.delete(key);
     // An export deletes a collection before it reads it again.
     if (replaces && !elements.length) this.#seen.delete(key);
-    if (expiresAt <= Date.now()) {
+    if (hasPassed(expiresAt)) {
       if (!this.#expired.has(key)) this.warn("had expired, and will not be stored");
       this.#expired.add(key);
       // The collection may have expired between two of its lines.
@@ -236,13 +270,10 @@ export class Items {
     }
   }
 
-  /** An export of a later version, known by its revision, may have more members. In any other item an unknown one is a mistake. */
+  /** Throws if an item has a field whose value would not be stored. */
   #checkMembers(entry) {
-    for (const name of entry.keys()) {
-      if (ITEM_MEMBERS.includes(name)) continue;
-      if (!entry.has("revision")) throw new Error(`the field ${quoted(name)} is unknown`);
-      refuseLoss(string(entry, "key"), `has the field ${quoted(name)}, which is unknown to this version`);
-    }
+    const [unknown] = [...entry].find(([name, json]) => !ITEM_MEMBERS.includes(name) && json !== "null") ?? [];
+    if (unknown !== undefined) refuseLoss(string(entry, "key"), `has the unknown field ${quoted(unknown)}; to drop it`, "extra-fields");
   }
 
   #expiry(entry) {
@@ -254,6 +285,6 @@ export class Items {
     if (!time) return { ttl: seconds(given) };
     if (time.time < UNSET_TIMES_END) throw new Error('"expires_at" must be later than 1970-01-01; omit it or leave it empty or null if the value should not expire');
     if (time.time > EXPIRES_AT_MAX) this.warn("had an expiry time after 9999-01-01, and will expire on that day");
-    return { expiresAt: Math.min(time.time, EXPIRES_AT_MAX) };
+    return { expiresAt: time.time > EXPIRES_AT_MAX ? new Date(EXPIRES_AT_MAX).toISOString() : time.text };
   }
 }

@@ -3,9 +3,12 @@
 // The whole file is read before its form is judged, and no form is guessed from one member: where two are possible, the user chooses.
 
 import { isAppendLine } from "../collections/append-lines.js";
-import { documents, elements, memberList, members, object, withoutLineBreaks } from "../json.js";
+import { base64OfText } from "../bytes.js";
+import { documents, elements, memberList, members, object, verbatimMembers, withoutLineBreaks } from "../json.js";
+import { isAltered } from "../stored.js";
 import { counted } from "../words.js";
 import { at, ITEM_MEMBERS, keyWarning, quoted, refuseLoss } from "./items.js";
+import { isLibraryLine } from "./libraries.js";
 import { isNumber } from "./numbers.js";
 import { entriesOfEtcd, fromEtcd, isOfConsulApi, isOfEtcd, isRedisDumpObject, OTHER_MEMBERS, translated } from "./other-stores.js";
 import { mapProblem } from "./wrapped-map.js";
@@ -18,7 +21,7 @@ const KEY_DEPTH_MAX = 3;
 
 const isObject = (json) => json.startsWith("{");
 const nameInAnyCase = (entry, wanted) => [...entry.keys()].find((name) => name.toLowerCase() === wanted);
-const isItem = (entry) => ["key", "value"].every((name) => nameInAnyCase(entry, name)) || isAppendLine(entry) || isOfConsulApi(entry);
+const isItem = (entry) => ["key", "value"].every((name) => nameInAnyCase(entry, name)) || isAppendLine(entry) || isLibraryLine(entry) || isOfConsulApi(entry);
 const foreignMembers = (entry) => [...entry.keys()].filter((name) => !ITEM_MEMBERS.includes(name) && !OTHER_MEMBERS.includes(name));
 const numbered = (list) => list.map((json, index) => ({ json, place: `Item ${index + 1}` }));
 
@@ -122,6 +125,12 @@ function fieldsOfItem(json) {
     if (fields.has(name)) throw new Error(`it has the duplicate field ${quoted(name)}`);
     fields.set(name, value);
   }
+
+  // An export adds no spaces or escapes, so those in its documents belong to the value.
+  const document = fields.get("content_type") === '"application/json"' && json.startsWith('{"key":"') && verbatimMembers(json).get("value");
+  if (document && isAltered(document) && json.includes(`","value":${document},"content_type":"application/json"`) && !fields.has("encoding")) {
+    fields.set("value", quoted(base64OfText(document))).set("encoding", '"base64"');
+  }
   return fields;
 }
 
@@ -131,7 +140,7 @@ export function readJson({ form, objects, whole, notes = [] }, { key, keyField, 
     for (const [name, json] of memberList(whole)) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
     return;
   }
-  if (notes.length) throw new Error(`${notes.join(" ")} To import the file anyway, use kvstore import --skip-invalid on the command line.`);
+  if (notes.length) throw new Error(`${notes.join(" ")} To import the file anyway, use kvstore import --accept-loss unseen-keys.`);
   const [dropped, ...nested] = form === "rows" && keyField === "drop" ? keyPath(key) : [];
   if (nested.length) throw new Error("The import cannot remove a nested field, so keep the key field.");
   let startsWithConsul;
@@ -148,9 +157,10 @@ export function readJson({ form, objects, whole, notes = [] }, { key, keyField, 
     if (capitalized) throw new Error(`it has the field ${quoted(capitalized)}, but the fields of an entry must be in lowercase; rename them, or use kvstore import --key`);
     items.add(entry, place);
     startsWithConsul ??= isConsul;
-    const isUndecoded = startsWithConsul && !isConsul && !isAppendLine(entry);
-    const loss = loses || (isUndecoded && "does not have the Consul format of the first entry");
-    if (loss) refuseLoss(JSON.parse(entry.get("key")), loss);
+    if (loses) refuseLoss(JSON.parse(entry.get("key")), `${loses}; to store only its value`, "metadata");
+    if (startsWithConsul && !isConsul && entry.has("value")) {
+      refuseLoss(JSON.parse(entry.get("key")), "does not have the Consul format of the first entry; to store its value unchanged", "escapes");
+    }
   };
   for (const { json, place } of objects) at(place, () => add(json, place));
 }

@@ -103,7 +103,7 @@ export function translated(entry) {
   const fits = ([, names, isOfIt]) => entry.has("key") && isOfIt(entry) && [...entry.keys()].every((name) => ["key", "value", ...names].includes(name));
   const isOfApi = isOfConsulApi(entry) && [...entry.keys()].every((name) => CONSUL_API_NAMES.includes(name));
   const { item, ...facts } = (isOfApi ? consul(new Map([...entry].map(([name, json]) => [name.toLowerCase(), json]))) : PROGRAMS.find(fits)?.[0](entry)) ?? {};
-  if (!item && isOfConsulApi(entry)) throw new Error("it resembles an entry from Consul, but has an unknown field; use kvstore import --format consul to ignore it");
+  if (!item && isOfConsulApi(entry)) throw new Error("it resembles an entry from Consul, but has an unknown field; to drop it, use kvstore import --format consul --accept-loss extra-fields");
   if (!item && entry.has("db") && entry.has("type")) throw new Error(`it is part of a Redis dump; ${REDIS_ADVICE}`);
   return { entry: item ? new Map(item.filter(Boolean)) : entry, ...facts };
 }

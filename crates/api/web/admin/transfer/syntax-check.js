@@ -5,6 +5,8 @@
 /** @typedef {{names: string[], delimiter: string, start: number, end: number}} Header */
 /** @typedef {{delimiter: string, columns: number, hasCr: boolean}} Table */
 
+const FORMATS = "--format csv for a spreadsheet, --format postgres for COPY, --format mysql for mysql --batch and INTO OUTFILE, or --format tsv for text without quotes or escapes, as from sqlite3 -tabs and psql -A";
+
 /**
  * Returns a function that throws if the text of a row is ambiguous.
  * @param {string} text The whole file.
@@ -20,7 +22,7 @@ export function syntaxCheck(text, { names, delimiter, start, end }) {
   return (row) => {
     const cause = mayBeFromDatabase && ambiguity(row, table);
     if (!cause) return;
-    throw new Error(`it has ${cause}, which a database and a spreadsheet use differently; use kvstore import on the command line, with --format postgres or --format mysql for the export of a database, or else --format csv`);
+    throw new Error(`it has ${cause}, which programs use differently; use kvstore import with ${FORMATS}`);
   };
 }
 

@@ -75,12 +75,13 @@ class Row {
     return text;
   }
 
-  key() {
+  key(isQuoted) {
     const { own, kind } = this.layout;
-    // The blanks in an export are a part of the key.
-    const key = own.guard >= 0 ? this.text("key") : this.text("key").trim();
-    if (!key) this.refuse("key", "the key is empty");
-    if (kind === "rows" && isShortened(key)) {
+    // The blanks in an export or inside quotes are a part of the key.
+    const trimmed = own.guard >= 0 ? this.text("key") : this.text("key").trim();
+    const key = isQuoted ? this.text("key") : trimmed;
+    if (!trimmed) this.refuse("key", "the key is empty");
+    if (kind === "rows" && isShortened(trimmed)) {
       this.refuse("key", `${key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again`);
     }
     return key;
@@ -135,32 +136,42 @@ function causeOfShortRow(firstCell) {
   return "the file may be truncated, or a cell may need quotes";
 }
 
-function addRow(layout, cells, place, items) {
+/** Throws if a row has a cell that would not be stored. */
+function checkOtherColumns({ others, names }, cells, key) {
+  const column = others.find((other) => cells[other]?.trim());
+  if (column === undefined) return;
+  const cause = names[column]
+    ? `that is unknown, ${quoted(names[column])}; to keep it, choose a key “with the row as a document”, and to drop it`
+    : `that has no name; name column ${column + 1} in the header, or to drop it`;
+  refuseLoss(key, `has a cell in a column ${cause}`, "extra-fields");
+}
+
+function addRow(layout, { cells, quotedColumns }, place, items) {
   if ((cells[layout.key] ?? cells[0]).includes("\0")) throw new Error(UTF_16_PART);
   const size = `it has ${cells.length} ${cells.length === 1 ? "cell" : "cells"}, but the header has ${layout.names.length} columns`;
   if (cells.slice(layout.names.length).some((cell) => cell.trim())) throw new Error(`${size}; put quotes around cells that contain the delimiter`);
   if (cells.length < layout.cellsMin) throw new Error(`${size}; ${causeOfShortRow(cells[0].trim())}`);
   const row = new Row(layout, cells);
-  const [key, document] = [row.key(), row.document()];
+  const [key, document] = [row.key(quotedColumns.includes(layout.key)), row.document()];
   const entry = new Map([["key", quoted(key)], ...(document ? [["value", document]] : row.wholeValue())]);
   const [ttl, end] = [row.cell("ttl").trim(), row.cell("expires_at").trim()];
   if (ttl) entry.set("ttl", quoted(ttl));
   if (end) {
-    const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00 UTC`);
-    if (!hasZone) refuseLoss(key, "has an expiry time without a time zone");
-    entry.set("expires_at", quoted(new Date(time).toISOString()));
+    const { text, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00 UTC`);
+    if (!hasZone) refuseLoss(key, "has an expiry time without a time zone; add one, such as Z or +01:00, or to read the time as UTC", "time-zones");
+    entry.set("expires_at", quoted(text));
   }
-  if (layout.others.some((column) => cells[column]?.trim())) refuseLoss(key, "has a cell in a column that is unknown or has no name");
+  checkOtherColumns(layout, cells, key);
   const label = row.cell("key").trim().replace(/:$/u, "").toLowerCase();
   // The keys of an export are exact.
   const isExport = layout.own.guard >= 0;
-  if (layout.kind === "rows" && SUM_LABELS.includes(label) && cells.some((cell) => /\d/u.test(cell))) refuseLoss(key, "looks like a totals row");
   if (layout.kind === "entries" && layout.names.join() === EXPORT_HEADER_WITHOUT_GUARD && cells.some((cell) => cell.startsWith("'"))) {
-    refuseLoss(key, "has a cell that starts with an apostrophe, which an export may have added; restore the export's last column, `guard`");
+    refuseLoss(key, "has a cell that starts with an apostrophe, which an export may have added; restore the export's last column, `guard`, or to keep the apostrophe", "escapes");
   }
-  if (layout.kind === "rows" && label === layout.names[layout.key].toLowerCase()) refuseLoss(key, "looks like the header of another table");
   for (const warning of [
     !isExport && keyWarning(label),
+    layout.kind === "rows" && SUM_LABELS.includes(label) && cells.some((cell) => /\d/u.test(cell)) && "came from a row that looks like a totals row",
+    layout.kind === "rows" && label === layout.names[layout.key].toLowerCase() && "came from a row that looks like the header of another table",
     cells.length <= layout.names.findLastIndex(Boolean) && "came from a row with fewer cells than the header",
     cells.length > layout.names.length && "came from a row with empty cells beyond the last column",
   ]) items.warn(warning, key);
@@ -181,12 +192,12 @@ function checkedRow(text, from, header, check) {
   return row;
 }
 
-/** Each row below the header, as `{cells, number, isUnterminated}`. */
+/** Each row below the header, as `{cells, quotedColumns, number, isUnterminated}`. */
 function* rowsOf(text, header) {
   const check = syntaxCheck(text, header);
   for (let [from, number] = [header.end, header.row + 1]; from < text.length; number += 1) {
-    const { cells, end } = at(`Row ${number}`, () => checkedRow(text, from, header, check));
-    yield { cells, number, isUnterminated: end >= text.length && !/[\r\n]/u.test(text.at(-1)) };
+    const { cells, quotedColumns, end } = at(`Row ${number}`, () => checkedRow(text, from, header, check));
+    yield { cells, quotedColumns, number, isUnterminated: end >= text.length && !/[\r\n]/u.test(text.at(-1)) };
     from = end;
   }
 }
@@ -213,12 +224,12 @@ export function readTable(text, header, options, items) {
   skipped.checkPreamble(text.slice(0, header.end));
   probeNumbers(text, layout);
   layout.numbers.isProbing = false;
-  for (const { cells, number, isUnterminated } of rowsOf(text, header)) {
+  for (const { cells, quotedColumns, number, isUnterminated } of rowsOf(text, header)) {
     const place = `Row ${number}`;
     if (isUnterminated && layout.own.guard >= 0 && cells.length <= layout.names.findLastIndex(Boolean)) {
       throw new Error(`${place}: the export ends in the middle of this row, so the file is probably truncated`);
     }
-    at(place, () => skipped.skips(cells, number) || addRow(layout, cells, place, items));
+    at(place, () => skipped.skips(cells, number) || addRow(layout, { cells, quotedColumns }, place, items));
   }
   const hasNoHeader = isNumber(header.names[header.key]) && `Row ${header.row} is used as the header, but it looks like data. If it is, add a header.`;
   return [hasNoHeader, ...skipped.warnings].filter(Boolean);

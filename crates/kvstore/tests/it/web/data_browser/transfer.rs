@@ -149,7 +149,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
         (
             "typo.ndjson",
             "{\"key\":\"x\",\"value\":1}\n\n{\"key\":\"y\",\"value\":1,\"tll\":1}\n",
-            "Line 3: the field \"tll\" is unknown",
+            "Line 3: the entry \"y\" has the unknown field \"tll\"",
         ),
     ] {
         open_import_dialog(&browser, name, text);

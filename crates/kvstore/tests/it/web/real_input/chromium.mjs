@@ -1,8 +1,8 @@
 // Runs a headless Chromium that can reach only the local machine, and sends it DevTools commands. It exits when its pipe closes.
 
 import { spawn } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { EventEmitter, once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after } from "node:test";
@@ -21,13 +21,15 @@ const [, , , commands, replies] = chromium.stdio;
 
 /** @type {Map<number, PromiseWithResolvers<any>>} */
 const pending = new Map();
+const events = new EventEmitter();
 let lastId = 0;
 let unread = "";
 
 replies.setEncoding("utf8").on("data", (text) => {
   const messages = (unread + text).split("\0");
   unread = messages.pop();
-  for (const { id, error, result } of messages.map((message) => JSON.parse(message))) {
+  for (const { id, error, result, method, params } of messages.map((message) => JSON.parse(message))) {
+    if (method) events.emit(method, params);
     if (error) pending.get(id)?.reject(new Error(error.message));
     else pending.get(id)?.resolve(result);
     pending.delete(id);
@@ -46,6 +48,16 @@ export function send(method, params, sessionId) {
   pending.set(lastId, reply);
   commands.write(`${JSON.stringify({ id: lastId, method, params, sessionId })}\0`);
   return reply.promise;
+}
+
+/** @type {(method: string) => Promise<any>} */
+export const nextEvent = async (method) => (await once(events, method))[0];
+
+/** Writes a file that lasts as long as the browser, and returns its path. */
+export function writeTemporaryFile(name, text) {
+  const path = join(mkdtempSync(join(home, "file-")), name);
+  writeFileSync(path, text);
+  return path;
 }
 
 after(async () => {

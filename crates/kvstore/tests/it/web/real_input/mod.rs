@@ -14,6 +14,7 @@ fn run_script(name: &str) {
     let mut command = kvstore_testkit::program("node");
     command.args(["--test", "--test-reporter=tap"]).arg(script);
     command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", TOKEN);
+    command.env("PROGRAM_UNDER_TEST", env!("CARGO_BIN_EXE_kvstore"));
     expect_exit(&run(command, b""), 0);
     server.stop();
 }
@@ -41,4 +42,14 @@ fn data_of_a_revoked_token_is_hidden() {
 #[test]
 fn list_and_overview_describe_the_data_correctly() {
     run_script("displays.test.mjs");
+}
+
+#[test]
+fn import_is_exact_or_names_the_command() {
+    run_script("import.test.mjs");
+}
+
+#[test]
+fn undo_is_exact_and_warns_before_the_page_is_left() {
+    run_script("undo.test.mjs");
 }

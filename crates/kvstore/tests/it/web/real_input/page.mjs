@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { send } from "./chromium.mjs";
+import { nextEvent, send, writeTemporaryFile } from "./chromium.mjs";
 import { ROOT_TOKEN, SERVER } from "./server.mjs";
 
 /** @typedef {{name: string, width: number, height: number, mobile: boolean}} Screen */
@@ -199,6 +199,29 @@ class Page {
   async chooseAction(selector) {
     await this.click("#key-menu summary");
     return this.click(selector);
+  }
+
+  /** Clicks an element that asks for a file, and chooses one with this text. */
+  async chooseFile(selector, name, text) {
+    await this.#send("Page.enable");
+    await this.#send("Page.setInterceptFileChooserDialog", { enabled: true });
+    const opened = nextEvent("Page.fileChooserOpened");
+    await this.click(selector);
+    const { backendNodeId } = await opened;
+    await this.#send("DOM.setFileInputFiles", { backendNodeId, files: [writeTemporaryFile(name, text)] });
+  }
+
+  /** Reloads the page, and returns whether the browser has warned first. After a warning, the page stays unless the user `insists`. */
+  async reload({ insists = false } = {}) {
+    await this.#send("Page.enable");
+    const warning = nextEvent("Page.javascriptDialogOpening").then(() => true);
+    const loaded = nextEvent("Page.loadEventFired").then(() => false);
+    await this.run("setTimeout(() => location.reload())");
+
+    const hasWarned = await Promise.race([warning, loaded]);
+    if (hasWarned) await this.#send("Page.handleJavaScriptDialog", { accept: insists });
+    if (insists) await loaded;
+    return hasWarned;
   }
 
   /** Saves a screenshot in the directory `KVSTORE_TEST_SCREENSHOTS`, if that variable is set. */

@@ -1,6 +1,7 @@
 // Acts as another client of the server under test.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 
 export const { KVSTORE_URL: SERVER, KVSTORE_TOKEN: ROOT_TOKEN } = process.env;
 
@@ -26,11 +27,16 @@ export async function get(key) {
   return response.status === 404 ? null : text;
 }
 
-/** @type {(...commands: unknown[][]) => Promise<void>} */
+/** @type {(...commands: unknown[][]) => Promise<unknown[]>} */
 export async function redis(...commands) {
   const replies = await call("POST", "redis/pipeline/", JSON.stringify(commands));
   assert.deepEqual(replies.filter((reply) => reply.error), []);
+  return replies.map((reply) => reply.result);
 }
+
+/** @type {(commandArguments: string[], input?: string) => string} Runs the command line, and returns its output. */
+export const kvstore = (commandArguments, input = "") =>
+  execFileSync(process.env.PROGRAM_UNDER_TEST, commandArguments, { input, encoding: "utf8", maxBuffer: Infinity, stdio: "pipe" });
 
 /** @type {(name: string, rights?: string[], prefixes?: string[]) => Promise<string>} */
 export const createToken = async (name, rights = ["read", "write"], prefixes = []) =>
