@@ -190,6 +190,7 @@ export class Items {
   #checkRepetition(key, row) {
     const isLoss = this.#seen.has(key) && (row === null || this.#seen.get(key) !== row);
     if (isLoss) refuseLoss(key, "has the same key as an earlier row; to keep only the last row for each key", "repeated-keys");
+    if (this.#seen.has(key)) this.warn("occurred again with the same contents, and counted once", key.slice(this.#prefix.length));
     this.#seen.set(key, row);
   }
 

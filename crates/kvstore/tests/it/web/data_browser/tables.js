@@ -36,7 +36,8 @@ async (cases) => {
     const bytes = one.base64 ? fromBase64(one.base64) : new TextEncoder().encode(one.text);
     await checkImport(bytes, one.options ?? {}, one).catch(({ message }) => {
       const isExpected = !message.startsWith("it stored") && one.refused?.every((part) => message.toLowerCase().includes(part.toLowerCase()));
-      if (!isExpected) faults.push(`import, ${one.name}: ${message}`);
+      const loss = one.accepted?.flag?.match(/^--accept-loss=(.+)/u)?.[1];
+      if (!isExpected || (loss && !message.includes(`--accept-loss ${loss}`))) faults.push(`import, ${one.name}: ${message}`);
     });
   }
   for (const one of cases.export) await checkExport(one).catch(({ message }) => faults.push(`export, ${one.name}: ${message}`));
