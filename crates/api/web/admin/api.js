@@ -243,6 +243,9 @@ export const batch = (items) => writeWithRetries(`${KV}batch/`, { method: "POST"
 /** Adds elements to a collection. `body` is a JSON text. */
 export const appendElements = (key, body) => writeWithRetries(`${V1}elements/?${query({ key })}`, { method: "POST", headers: JSON_TYPE, body });
 
+/** The stream of lines that has a range from one snapshot. `range` can have a `prefix`, a `start` and an `end`. */
+export const exportBody = async (range) => (await call(`${V1}export/?${query(range)}`)).body;
+
 /** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
 export async function* entriesBelow(prefix) {
   for (let cursor = ""; cursor !== null;) {

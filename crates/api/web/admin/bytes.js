@@ -28,6 +28,9 @@ export function text(bytes) {
   }
 }
 
+/** Returns whether a text has more than this many bytes in UTF-8, which needs at most three for each unit of a string. */
+export const isLongerThan = (value, bytes) => value.length > bytes || (value.length * 3 > bytes && new TextEncoder().encode(value).length > bytes);
+
 export function hex(bytes) {
   const rows = [];
   for (let from = 0; from < Math.min(bytes.length, HEX_BYTES); from += 16) {

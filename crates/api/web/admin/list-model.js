@@ -20,7 +20,7 @@ const PAGE_KEYS = 200;
 const PAGE_KEYS_MAX = 10_000;
 
 /** Keys are in the order of their code points, not in that of JavaScript. */
-function compare(one, other) {
+export function compare(one, other) {
   const [left, right] = [Array.from(one), Array.from(other)];
   const at = left.findIndex((character, index) => character !== right[index]);
   if (at < 0) return left.length - right.length;

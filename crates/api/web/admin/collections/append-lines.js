@@ -3,11 +3,12 @@
 
 import * as api from "../api.js";
 import { itemOf } from "../batches.js";
-import { readContents } from "./contents.js";
 import { KINDS } from "./heads.js";
 
-/** @import { Contents } from "./contents.js" */
-/** @import { Head } from "./heads.js" */
+/**
+ * Some elements of a collection, or some of a stream's consumer groups, as JSON texts.
+ * @typedef {{key: string, redisName: string | null, expiresAt: string | null, type: string, isFirst: boolean, lastId?: string | null, elements: string[], groups?: string}} ElementsPage
+ */
 /** @typedef {{place: string, json: string, expiresAt: string | undefined}} Append */
 
 const LINE_FIELDS = ["key", "redis_name", "append", "expires_at"];
@@ -17,8 +18,6 @@ const ELEMENTS_MAX = 10_000;
 /** The size of the lines that an export writes. */
 const LINE_ELEMENTS = 1000;
 const LINE_BYTES = 1 << 20;
-/** The default limit for a request body, less room for the other fields. An import of a longer line would fail halfway. */
-const LINE_ELEMENTS_BYTES_MAX = (64 << 20) - 4096;
 
 /**
  * Divides elements, given as JSON texts, into JSON arrays that each fit into one line or request. No elements give one empty array.
@@ -45,43 +44,18 @@ export function splitElements(elements) {
 }
 
 /**
- * Returns the elements of a collection, or null if it has been deleted since it was listed.
- * @param {string} key
- * @param {Head} head
- * @param {number} charsMax
- * @returns {Promise<Pick<Contents, "kind" | "lastId" | "pages" | "groups"> | null>}
+ * Returns the lines for a page, without their line breaks.
+ * @param {ElementsPage} page
+ * @returns {string[]}
  */
-async function contentsOf(key, { kind, elements }, charsMax) {
-  // The head of a small hash with field TTLs is complete. A second read would fail if the last TTL had passed in the meantime.
-  if (elements) return { kind, pages: [JSON.stringify(elements)], groups: [] };
-
-  return readContents(key, charsMax).catch((error) => {
-    if (error.status === 404) return null;
-    throw error;
-  });
-}
-
-/**
- * Returns the lines for a collection, or no lines if it has been deleted since it was listed.
- * @param {{key: string, redisName: string | null, expiresAt: string | null, head: Head}} entry
- * @param {number} charsMax
- * @returns {Promise<string[]>}
- */
-export async function exportLines({ key, redisName, expiresAt, head }, charsMax) {
-  const contents = await contentsOf(key, head, charsMax);
-  if (!contents) return [];
-  if (contents.pages.some((json) => new TextEncoder().encode(json).length > LINE_ELEMENTS_BYTES_MAX)) {
-    throw new Error(`The collection ${JSON.stringify(key)} has an element that is too large to import again. Use kvstore export.`);
-  }
-  // An empty stream needs a line for its last ID.
-  const pages = contents.pages.length ? contents.pages : ["[]"];
-  const expiry = expiresAt ? `,"expires_at":${JSON.stringify(expiresAt)}` : "";
+export function appendLines({ key, redisName, expiresAt, type, isFirst, lastId, elements, groups }) {
+  const arrays = splitElements(elements);
   const start = JSON.stringify({ key, redis_name: redisName ?? undefined }).slice(0, -1);
-  const groupLines = contents.groups.map((groups) => `${start},"append":{"type":"stream","elements":[],"groups":${groups}}${expiry}}\n`);
-  return pages.map((elements, at) => {
-    const options = { type: contents.kind, replace: at === 0 || undefined, last_id: at === pages.length - 1 ? contents.lastId : undefined };
-    return `${start},"append":${JSON.stringify(options).slice(0, -1)},"elements":${elements}}${expiry}}\n`;
-  }).concat(groupLines);
+  const end = `${groups ? `,"groups":${groups}` : ""}}${expiresAt ? `,"expires_at":${JSON.stringify(expiresAt)}` : ""}}`;
+  return arrays.map((array, at) => {
+    const options = { type, replace: (isFirst && at === 0) || undefined, last_id: (at === arrays.length - 1 && lastId) || undefined };
+    return `${start},"append":${JSON.stringify(options).slice(0, -1)},"elements":${array}${end}`;
+  });
 }
 
 /**

@@ -4,8 +4,8 @@
 import * as api from "../api.js";
 
 /** @import { Element, Kind } from "./heads.js" */
-/** @typedef {{type: Kind, length: number, revision: number, last_id?: string | null, elements: Element[], next_cursor?: string | null, groups_cursor?: string, groups?: object[]}} Page */
-/** @typedef {{kind: Kind, length: number, lastId?: string, pages: string[], groups: string[], chars: number}} Contents */
+/** @typedef {{type: Kind, length: number, revision: number, last_id?: string | null, elements: Element[], next_cursor?: string | null}} Page */
+/** @typedef {{length: number, lastId?: string, pages: string[], chars: number}} Contents */
 
 const PAGE_ELEMENTS = 1000;
 const ATTEMPTS = 3;
@@ -20,14 +20,13 @@ async function readOnce(key, charsMax) {
   /** @type {Page} */
   const first = await api.elementsPage(key, { limit: PAGE_ELEMENTS });
   /** @type {Contents} */
-  const contents = { kind: first.type, length: first.length, lastId: first.last_id ?? undefined, pages: [], groups: [], chars: 0 };
+  const contents = { length: first.length, lastId: first.last_id ?? undefined, pages: [], chars: 0 };
   for (let page = first; page.revision === first.revision;) {
-    const json = JSON.stringify(page.groups ?? page.elements);
+    const json = JSON.stringify(page.elements);
     contents.chars += json.length;
     if (contents.chars > charsMax) throw new Error(`The collection ${JSON.stringify(key)} is too large for this action in the browser. Use kvstore export.`);
     if (page.elements.length) contents.pages.push(json);
-    if (page.groups) contents.groups.push(json);
-    const cursor = page.next_cursor ?? page.groups_cursor;
+    const cursor = page.next_cursor;
     if (!cursor) return contents;
     /** @type {Page | null} */
     const next = await api.elementsPage(key, { cursor, limit: PAGE_ELEMENTS }).catch((error) => {
@@ -47,7 +46,7 @@ async function readOnce(key, charsMax) {
  * @param {number} charsMax
  * @returns {Promise<Contents>}
  */
-export async function readContents(key, charsMax) {
+async function readContents(key, charsMax) {
   for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
     const contents = await readOnce(key, charsMax);
     if (contents) return contents;

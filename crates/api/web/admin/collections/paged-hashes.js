@@ -3,6 +3,7 @@
 // Stored again as that object, it would be one document that every Redis command has to parse, so it is stored with appends instead.
 
 import * as api from "../api.js";
+import { isLongerThan } from "../bytes.js";
 import { memberList } from "../json.js";
 import { escapeName, unescapeName } from "../redis/escapes.js";
 import { splitElements } from "./append-lines.js";
@@ -12,7 +13,7 @@ import { splitElements } from "./append-lines.js";
 /** A smaller hash is shown as the JSON object that a read returns. */
 const TABLE_BYTES = 32 << 10;
 /** By default, a smaller hash is a document anyway. */
-const DOCUMENT_BYTES_MAX = 16 << 10;
+export const DOCUMENT_BYTES_MAX = 16 << 10;
 
 /** @type {(value: Value) => boolean} */
 export const mayBePagedHash = ({ type, length, text }) => type === "application/json" && length > TABLE_BYTES && text?.startsWith("{") !== false;
@@ -29,12 +30,12 @@ export async function countPagedFields(key, value, signal) {
 }
 
 /**
- * Returns the fields of a large JSON object as arrays for appends, or null if a paged hash could not hold the value exactly.
+ * Returns the fields of a JSON object as arrays for appends, or null if a paged hash could not hold the value exactly.
  * @param {string} json
  * @returns {string[] | null}
  */
 export function fieldArrays(json) {
-  if (!json.startsWith("{") || json.length * 3 <= DOCUMENT_BYTES_MAX || new Blob([json]).size <= DOCUMENT_BYTES_MAX) return null;
+  if (!json.startsWith("{")) return null;
 
   const fields = memberList(json);
   if (!fields.length || new Map(/** @type {[string, string][]} */ (fields)).size < fields.length) return null;
@@ -49,6 +50,8 @@ export function fieldArrays(json) {
  * @returns {Promise<string[] | null>}
  */
 export async function pagedFieldArrays(key, json) {
+  if (!isLongerThan(json, DOCUMENT_BYTES_MAX)) return null;
+
   const arrays = fieldArrays(json);
   const count = arrays && await requestFieldCount(key).catch((error) => {
     if (error.status === 404) return null;

@@ -1,19 +1,20 @@
 // Export: the choice of a form, and the download.
 
-import * as api from "../api.js";
 import { saveFile } from "../bytes.js";
-import { exportLines } from "../collections/append-lines.js";
 import { whyPaged } from "../collections/heads.js";
 import { open, tell } from "../dialogs.js";
+import { compare } from "../list-model.js";
+import { withProgress } from "../progress.js";
 import { escapeName } from "../redis/escapes.js";
-import { parseEntry } from "../stored.js";
-import { counted } from "../words.js";
+import { counted, size } from "../words.js";
 import { html, useState } from "../preact.js";
-import { findChangedKey } from "./export-changes.js";
 import { asLines, asTable } from "./export.js";
+import { readSnapshot } from "./snapshot.js";
 
 /** What the page holds of an export. */
 const CHARS_MAX = 512 << 20;
+/** How many parts of a snapshot are read between two updates of the progress. */
+const REPORTED_PARTS = 1000;
 
 const FORMS = [
   ["lines", "NDJSON", "One JSON object per line. An exact copy for programs."],
@@ -47,41 +48,56 @@ function Choice({ title, close }) {
   </form>`;
 }
 
-async function exportEntries(title, read) {
-  const choice = await open(Choice, { title });
-  if (!choice) return;
-  const [entries, paged] = [[], []];
-  let chars = 0;
-  for await (const json of read()) {
-    chars += json.length;
-    if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
-    const entry = parseEntry(json);
-    if (entry.head?.isPaged) {
-      if (choice.form !== "lines") throw new Error(`CSV can't hold the collection ${JSON.stringify(entry.key)}, because it ${whyPaged(entry.head)}. Export as NDJSON.`);
-      paged.push(entry);
-    } else if (entries.push(entry) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
-  }
-  const collections = [];
-  for (const entry of paged) {
-    tell(`Reading the collection ${JSON.stringify(entry.key)}…`);
-    const lines = await exportLines(entry, CHARS_MAX - chars);
-    chars += lines.reduce((sum, line) => sum + line.length, 0);
-    entry.lines = lines;
-    if (lines.length) collections.push(lines);
-  }
-  const changedKey = await findChangedKey([...entries, ...paged], read());
-  const { form, delimiter } = choice;
-  if (form === "lines") saveFile(new Blob([...asLines(entries, choice), ...collections.flat()], { type: "application/x-ndjson" }), "kvstore.ndjson");
-  else {
-    // Without a byte order mark Excel takes a table for one in the encoding of Windows.
-    const rows = asTable(entries, { columns: form === "columns", delimiter, bom: form === "columns" || undefined });
-    saveFile(new Blob(rows, { type: "text/csv" }), delimiter === "\t" ? "kvstore.tsv" : "kvstore.csv");
-  }
-  if (changedKey !== null) {
-    throw new Error(`The file was saved, but it may match no single moment, because the key ${JSON.stringify(changedKey)} changed during the export. Pause the programs that write there, or use a backup.`);
-  }
-  tell(`${counted(entries.length + collections.length, "entry", "entries")} exported.`);
+/** Returns the entry in a part of a snapshot, and throws if a table would lose some of that part. */
+function entryForTable({ entry, code }) {
+  if (code !== undefined) throw new Error("CSV can't hold the store's libraries of Redis functions. Export a folder, or export as NDJSON. kvstore export --format csv writes all keys without them.");
+  const { key, head, redisName } = entry;
+  if (head?.isPaged) throw new Error(`CSV can't hold the collection ${JSON.stringify(key)}, because it ${whyPaged(head)}. Export as NDJSON.`);
+  if (redisName !== null) throw new Error(`CSV can't hold the long Redis name of the key ${JSON.stringify(key)}. Export as NDJSON. kvstore export --format csv writes the shortened name.`);
+  return entry;
 }
 
-export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${escapeName(prefix)}”` : "Export all keys", () => api.entriesBelow(prefix));
-export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, () => api.entriesOf(keys));
+/** Returns the file with its name and its number of entries. `keys` may select some keys of the range. */
+async function makeFile({ range, keys }, choice, report) {
+  const { form, delimiter } = choice;
+  const lines = [];
+  const entries = [];
+  let [parts, count, chars] = [0, 0, 0];
+  for await (const part of readSnapshot(range)) {
+    parts += 1;
+    if (part.page || parts % REPORTED_PARTS === 1) report(`${counted(count, "entry", "entries")} read (${size(chars)})`);
+    if (keys && !keys.has((part.entry ?? part.page)?.key)) continue;
+
+    if (!part.page) count += 1;
+    // A table needs all entries before its first line, but has about the size of their JSON.
+    if (form !== "lines") entries.push(entryForTable(part));
+    for (const line of asLines(part, choice)) {
+      chars += line.length;
+      if (form === "lines") lines.push(line);
+    }
+    if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
+  }
+
+  if (form === "lines") return { file: new Blob(lines, { type: "application/x-ndjson" }), name: "kvstore.ndjson", count };
+  // Without a byte order mark Excel takes a table for one in the encoding of Windows.
+  const rows = asTable(entries, { columns: form === "columns", delimiter, bom: form === "columns" || undefined });
+  return { file: new Blob(rows, { type: "text/csv" }), name: delimiter === "\t" ? "kvstore.tsv" : "kvstore.csv", count };
+}
+
+async function exportEntries(title, selection) {
+  const choice = await open(Choice, { title });
+  if (!choice) return;
+
+  const { file, name, count } = await withProgress("Export", (report) => makeFile(selection, choice, report));
+  saveFile(file, name);
+  const missing = selection.keys?.size > count ? ` ${counted(selection.keys.size - count, "selected key")} no longer existed.` : "";
+  tell(`${counted(count, "entry", "entries")} exported.${missing}`);
+}
+
+export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${escapeName(prefix)}”` : "Export all keys", { range: { prefix } });
+
+/** Reads the range from the first key to the last, because only a range has a snapshot. */
+export function exportKeys(keys) {
+  const sorted = keys.toSorted(compare);
+  return exportEntries(`Export ${counted(keys.length, "key")}`, { range: { start: sorted[0], end: sorted.at(-1) }, keys: new Set(keys) });
+}

@@ -1,10 +1,14 @@
 // Entries as a file, in the forms that `kvstore export` writes. `crates/kvstore/tests/tables.json` has the cases that both share.
 // It knows no element of the page, and reads nothing.
 
+import { isLongerThan } from "../bytes.js";
+import { appendLines } from "../collections/append-lines.js";
+import { DOCUMENT_BYTES_MAX } from "../collections/paged-hashes.js";
 import { members, object, withoutLineBreaks } from "../json.js";
-import { asBytes, itemMembers } from "../stored.js";
+import { asBytes } from "../stored.js";
 import { writeRow } from "./csv.js";
 import { guardJson, guardLiteral, guardText } from "./guards.js";
+import { libraryLine } from "./libraries.js";
 import { writeMember } from "./member-cells.js";
 import { decimalOf, isAmount, isNumber, isPlain } from "./numbers.js";
 
@@ -13,10 +17,22 @@ const LAST_COLUMNS = ["value", "encoding", "content_type", "expires_at", "guard"
 const CELL_CHARS_MAX = 32_767;
 const COLUMNS_MAX = 1000;
 const COLUMN_NAME_BYTES_MAX = 255;
+/** An import accepts a longer line only if it is marked, as in `crates/transfer/src/large_line.rs`. */
+const UNMARKED_LINE_BYTES_MAX = (64 << 20) - 5;
 
-function line(entry, isCompact) {
-  const shown = isCompact && entry.form === "document" ? { ...entry, value: withoutLineBreaks(entry.value).trim() } : entry;
-  return `${object([...itemMembers(shown), ...(entry.expiresAt ? [["expires_at", JSON.stringify(entry.expiresAt)]] : [])])}\n`;
+function valueLine(entry, isCompact) {
+  const hasLineBreaks = entry.form === "document" && /[\r\n]/u.test(entry.value);
+  const { key, form, value, type, expiresAt, redisName } = !hasLineBreaks ? entry : isCompact ? { ...entry, value: withoutLineBreaks(entry.value) } : asBytes(entry);
+  const parts = [["key", key], ["value", value], ["encoding", form === "base64" ? form : null], ["content_type", type], ["expires_at", expiresAt], ["redis_name", redisName]];
+  const line = object(parts.filter(([, text]) => text !== null).map(([name, text]) => [name, name === "value" && form === "document" ? text : JSON.stringify(text)]));
+  return entry.isPagedHash && isLongerThan(line, DOCUMENT_BYTES_MAX) ? `${line.slice(0, -1)},"paged":true}` : line;
+}
+
+function linesOfEntry(entry, isCompact) {
+  const { head } = entry;
+  if (!head?.isPaged) return [valueLine(entry, isCompact)];
+  // Only the head of a small hash with field TTLs has its elements. Those of other collections follow in their own parts.
+  return head.elements ? appendLines({ ...entry, type: head.kind, isFirst: true, elements: head.elements.map((field) => JSON.stringify(field)) }) : [];
 }
 
 const membersOf = ({ form, value }) => (form === "document" && value.trimStart().startsWith("{") ? members(value) : new Map());
@@ -93,8 +109,11 @@ class Row {
   }
 }
 
-/** JSON lines. With `isCompact`, a document with line breaks loses them, in place of going as base64. */
-export const asLines = (entries, { isCompact } = {}) => entries.map((entry) => line(entry, isCompact));
+/** The JSON lines for a part of a snapshot. With `isCompact`, a document with line breaks loses them, in place of going as base64. */
+export function asLines({ entry, page, code }, { isCompact }) {
+  const lines = entry ? linesOfEntry(entry, isCompact) : page ? appendLines(page) : [libraryLine(code)];
+  return lines.map((line) => (isLongerThan(line, UNMARKED_LINE_BYTES_MAX) ? `{"large":true,${line.slice(1)}\n` : `${line}\n`));
+}
 
 /** The lines of a table. With `columns`, each member of a document has its own. */
 export function asTable(entries, { columns: hasColumns, delimiter = ",", decimal, bom = delimiter === ";" } = {}) {

@@ -12,7 +12,7 @@ export const isLibraryLine = (line) => line.size === 1 && Boolean(line.get(FIELD
 export const codeOfLine = (line) => JSON.parse(line.get(FIELD) ?? '""');
 
 /** @type {(code: string) => string} */
-export const libraryLine = (code) => `${JSON.stringify({ [FIELD]: code })}\n`;
+export const libraryLine = (code) => JSON.stringify({ [FIELD]: code });
 
 /**
  * Adds all libraries or none, and replaces those with the same names.

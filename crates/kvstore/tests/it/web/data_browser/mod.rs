@@ -4,7 +4,6 @@
 mod access;
 mod collections;
 mod drafts;
-mod export_changes;
 mod field_ttls;
 mod freshness;
 mod job_queues;

@@ -50,6 +50,11 @@ fn import_is_exact_or_names_the_command() {
 }
 
 #[test]
+fn export_is_one_snapshot_and_equals_that_of_the_command_line() {
+    run_script("export.test.mjs");
+}
+
+#[test]
 fn undo_is_exact_and_warns_before_the_page_is_left() {
     run_script("undo.test.mjs");
 }

@@ -22,7 +22,7 @@ export async function storeValues() {
   await put("null", "null", "application/json");
   await put("empty", "");
   await put("db1:other", "1");
-  await put("controls", "\u0001\u007f\u2028\r\n");
+  await put("controls", "\u0001\b\f\u001f\u007f\u2028\r\n");
   await put("binary", new Uint8Array([255, 0, 128]), "image/png");
   await put("document", JSON.stringify(Object.fromEntries(numbered(2000, (number) => [`f${number}`, "value"]))), "application/json");
 
