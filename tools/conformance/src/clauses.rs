@@ -46,6 +46,7 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C37", "a multi-key read omits only the large values that are not needed"),
     ("C38", "a key lock changes no outcome and does not stop its own node"),
     ("C39", "the last write of a key changes with each put and delete, and with nothing else"),
+    ("C40", "a lasting snapshot judges expiry by the time at which it was taken"),
     ("E1", "a group is one atomic write"),
     ("E2", "metadata is written atomically with the timestamp"),
     ("E3", "a checkpoint is complete"),
