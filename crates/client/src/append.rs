@@ -1,12 +1,17 @@
 //! Appends elements to a list, set, sorted set, stream or hash. `elements.rs` describes the JSON
 //! form of an element.
 
-use kvstore_types::{CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, Ttl};
+use kvstore_types::{
+    CollectionKind, Condition, Expiry, GroupRecord, IdempotencyKey, Key, Revision, Ttl,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    Client, ClientError, encoded::RequestBody, put::with_conditions, response::AcceptedStatus,
+    Client, ClientError,
+    encoded::RequestBody,
+    put::{http_date, with_conditions},
+    response::AcceptedStatus,
     send::RetrySafety,
 };
 
@@ -36,6 +41,8 @@ pub struct AppendOptions {
     pub commit: bool,
     /// The strings of one more element, which are sent as raw bytes instead of as JSON.
     pub attached: Option<Vec<Vec<u8>>>,
+    /// The precondition that the key must satisfy. The response then has a revision.
+    pub condition: Option<Condition>,
 }
 
 impl Default for AppendOptions {
@@ -51,6 +58,7 @@ impl Default for AppendOptions {
             stage: None,
             commit: false,
             attached: None,
+            condition: None,
         }
     }
 }
@@ -63,11 +71,14 @@ pub struct AppendResponse {
     pub length: u64,
     /// Whether this is the replayed response to an earlier request with the same idempotency key.
     pub replayed: bool,
+    /// The revision of the write, if the append had a condition and has changed something.
+    pub revision: Option<Revision>,
 }
 
 #[derive(Deserialize)]
 struct WireAppendResponse {
     length: u64,
+    revision: Option<u64>,
 }
 
 impl Client {
@@ -96,8 +107,12 @@ impl Client {
             .await?;
 
         response.check_key(key)?;
-        let WireAppendResponse { length } = response.json()?;
-        Ok(AppendResponse { length, replayed: response.replayed() })
+        let WireAppendResponse { length, revision } = response.json()?;
+        Ok(AppendResponse {
+            length,
+            replayed: response.replayed(),
+            revision: revision.map(Revision),
+        })
     }
 }
 
@@ -126,6 +141,16 @@ fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOption
     push_string_field(&mut fields, "last_id", options.last_id.as_deref());
     push_string_field(&mut fields, "redis_name", options.redis_name.as_deref());
     push_string_field(&mut fields, "stage", options.stage.as_deref());
+    if let Some(condition) = options.condition {
+        let (name, text) = match condition {
+            Condition::Revision(revision) => ("if_match", revision.to_string()),
+            Condition::Present => ("if_match", "*".to_owned()),
+            Condition::Absent => ("if_none_match", "*".to_owned()),
+            // The server rejects this field, which is safer than dropping the condition.
+            Condition::UnmodifiedSince(time) => ("if_unmodified_since", http_date(time)),
+        };
+        push_string_field(&mut fields, name, Some(&text));
+    }
     if !options.groups.is_empty() {
         fields.push_str(&format!(",\"groups\":{}", serde_json::json!(options.groups)));
     }

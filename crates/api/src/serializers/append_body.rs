@@ -2,7 +2,9 @@
 //! the individual elements, because their form depends on the collection's type.
 
 use kvstore_service::{AppendElements, AppendExtras, AppendStage};
-use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl, limits::ELEMENTS_MAX};
+use kvstore_types::{
+    CollectionKind, Condition, Expiry, GroupRecord, Key, Revision, Ttl, limits::ELEMENTS_MAX,
+};
 use serde_json::value::RawValue;
 
 use super::{
@@ -11,9 +13,12 @@ use super::{
     redis_name::read_redis_name,
     ttl_input::TtlInput,
 };
-use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+use crate::{
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
+    request::conditions,
+};
 
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 13] = [
     "type",
     "elements",
     "front",
@@ -25,6 +30,8 @@ const FIELDS: [&str; 11] = [
     "redis_name",
     "stage",
     "commit",
+    "if_match",
+    "if_none_match",
 ];
 
 /// The elements and options of an append.
@@ -63,6 +70,8 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         redis_name,
         stage,
         commit,
+        if_match,
+        if_none_match,
     ] = json::fields(text, ROOT, &FIELDS, errors)?;
 
     let kind = read_kind(kind, errors);
@@ -81,6 +90,7 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         name: redis_name.and_then(|raw| read_redis_name(raw, key, ROOT, errors)),
         attached: None,
         stage,
+        condition: read_condition(if_match, if_none_match, errors),
     };
 
     let kind = kind?;
@@ -161,6 +171,28 @@ fn read_stage(
 
     let name = json::optional_field(raw, ROOT, "stage", "a string", errors)?;
     Some(if commit { AppendStage::Commit(name) } else { AppendStage::Build(name) })
+}
+
+/// Reads `if_match` and `if_none_match`, which mean the same as in a batch item.
+fn read_condition(
+    if_match: Option<&RawValue>,
+    if_none_match: Option<&RawValue>,
+    errors: &mut ValidationErrors,
+) -> Option<Condition> {
+    let tag = |raw: &RawValue| serde_json::from_str::<String>(raw.get()).unwrap_or_default();
+
+    let (field, condition) = match (if_match, if_none_match) {
+        (None, None) => return None,
+        (Some(_), Some(_)) => {
+            ("if_none_match", Err("if_match and if_none_match cannot be combined"))
+        }
+        (Some(raw), None) => match raw.get().parse() {
+            Ok(revision) => ("if_match", Ok(Condition::Revision(Revision(revision)))),
+            Err(_) => ("if_match", conditions::if_match(&tag(raw))),
+        },
+        (None, Some(raw)) => ("if_none_match", conditions::if_none_match(&tag(raw))),
+    };
+    json::ok_or_record(condition, || json::pointer(ROOT, field), errors)
 }
 
 /// Returns the length of the array `name`, or records an error if it is missing, is not an array or

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvstore_service::ElementsPage;
-use kvstore_types::{CollectionKind, Key};
+use kvstore_types::{CollectionKind, Key, Revision};
 
 use super::entry::write_escaped;
 
@@ -31,8 +31,16 @@ pub(crate) fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Ite
 }
 
 /// Returns the JSON that reports the length of a collection after an append.
-pub(crate) fn length_document(key: &Key, kind: CollectionKind, length: u64) -> Vec<u8> {
+pub(crate) fn length_document(
+    key: &Key,
+    kind: CollectionKind,
+    length: u64,
+    revision: Option<Revision>,
+) -> Vec<u8> {
     let mut out = document_start(key, kind.name(), length);
+    if let Some(revision) = revision {
+        out.extend_from_slice(format!(",\"revision\":{revision}").as_bytes());
+    }
     out.push(b'}');
     out
 }

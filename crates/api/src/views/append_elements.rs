@@ -34,6 +34,9 @@ use crate::{
 /// A hash's field expires at the time in its third string, and has no TTL without one. If that time
 /// has passed, the field is removed.
 ///
+/// With `if_match` or `if_none_match`, the request fails with 412 unless the key satisfies that
+/// condition, and the response has the `revision` for the next one.
+///
 /// Send an `Idempotency-Key` so that a retry cannot append the elements twice.
 #[cfg_attr(test, utoipa::path(
     post,
@@ -110,8 +113,8 @@ fn append_response(
     kind: CollectionKind,
 ) -> Result<Response, ApiProblem> {
     match outcome {
-        AppendOutcome::Appended { length, replayed } => {
-            let document = length_document(key, kind, length);
+        AppendOutcome::Appended { length, replayed, revision } => {
+            let document = length_document(key, kind, length, revision);
             let mut response = headers::kv_json(StatusCode::OK, Body::from(document));
             headers::set_idempotency_replayed(response.headers_mut(), replayed);
             Ok(response)
@@ -125,6 +128,11 @@ fn append_response(
                  send \"replace\": true.",
                 kind.name()
             ),
+        )),
+        AppendOutcome::ConditionFailed => Err(ApiProblem::new(
+            ProblemKind::PreconditionFailed,
+            "The key does not satisfy if_match or if_none_match, so nothing was changed. Read the \
+             key for its current revision.",
         )),
         AppendOutcome::KeyExists => Err(ApiProblem::new(
             ProblemKind::PreconditionFailed,

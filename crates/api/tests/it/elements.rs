@@ -381,3 +381,26 @@ async fn numeric_scores_with_ties_are_read_in_reverse() {
         assert_eq!(append(&server, "bad", body).await.status, 400);
     }
 }
+
+#[tokio::test]
+async fn conditional_append_takes_and_returns_a_revision() {
+    let server = ApiTestServer::start().await;
+    let body = |name: &str, condition: Value| json!({ "type": "list", "elements": ["a"], "replace": true, name: condition });
+    assert_eq!(append(&server, "jobs", body("if_match", json!("*"))).await.status, 412);
+
+    let path = format!("{ELEMENTS}jobs/");
+    let create = body("if_none_match", json!("*")).to_string();
+    let headers = [("content-type", "application/json"), ("idempotency-key", "first")];
+    let first = server.call("POST", &path, &headers, create.as_bytes()).await.json();
+    assert_eq!(first["revision"], server.get(&format!("{KV}jobs/")).await.json()["revision"]);
+    assert_eq!(append(&server, "jobs", body("if_none_match", json!("*"))).await.status, 412);
+
+    let replace = body("if_match", first["revision"].clone());
+    let second = append(&server, "jobs", replace.clone()).await.json();
+    assert!(second["revision"].as_u64() > first["revision"].as_u64(), "{second}");
+    assert_eq!(append(&server, "jobs", replace).await.status, 412);
+    assert_eq!(append(&server, "jobs", body("if_match", json!([]))).await.status, 400);
+
+    // A retry gets the revision of its own write, and not that of the key.
+    assert_eq!(server.call("POST", &path, &headers, create.as_bytes()).await.json(), first);
+}

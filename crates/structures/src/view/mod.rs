@@ -305,6 +305,12 @@ impl TransactionView {
         self.current.report_revision_to(revisions);
     }
 
+    /// Like [`Self::report_revision_to`], but no other transaction may share the commit.
+    pub fn commit_alone(&mut self, revisions: &CommitRevisions) {
+        self.limits.require_own_commit();
+        self.report_revision_to(revisions);
+    }
+
     /// Logs a bulk delete after the commit, because only then is its revision known.
     pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
         // An undo reverses the whole commit, so other transactions must not share it.

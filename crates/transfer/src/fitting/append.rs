@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvstore_client::{AppendOptions, AppendResponse, Client, ClientError};
-use kvstore_types::{CollectionKind, IdempotencyKey, Key, escape};
+use kvstore_types::{CollectionKind, Condition, IdempotencyKey, Key, escape};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::fallback::{needs_smaller_request, send_either};
@@ -25,6 +25,8 @@ impl AppendTarget<'_> {
     /// The first half of a request inherits its idempotency key. If a retry sends the whole request
     /// again, the server finds that key with a different body and reports a mismatch. The retry
     /// then divides the request in the same way, even if the server's limits have been raised.
+    ///
+    /// If the request has a condition, each later part requires the revision of the part before it.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -50,8 +52,12 @@ impl AppendTarget<'_> {
             }
         }
 
-        let (first, second) = split_request(&elements, options)?;
-        Box::pin(self.append(&first.array, &first.options)).await?;
+        let (first, mut second) = split_request(&elements, options)?;
+        let response = Box::pin(self.append(&first.array, &first.options)).await?;
+        if matches!(options.condition, Some(Condition::Revision(_) | Condition::Absent)) {
+            second.options.condition =
+                Some(response.revision.map_or(Condition::Absent, Condition::Revision));
+        }
         Box::pin(self.append(&second.array, &second.options)).await
     }
 

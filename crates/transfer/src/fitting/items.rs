@@ -16,7 +16,8 @@ pub enum ItemsRequest<'a> {
     Restore(Revision),
 }
 
-/// Stores items atomically. After a restore, returns the store's revision.
+/// Stores items atomically. Returns the revision of a batch that has changed something, or the
+/// store's revision after a restore.
 ///
 /// # Errors
 /// See [`ClientError`]. If [`crate::is_body_too_large`] holds for several items, send fewer at a
@@ -47,7 +48,7 @@ impl ItemsRequest<'_> {
         items: &EncodedItems,
     ) -> Result<Option<Revision>, ClientError> {
         match self {
-            Self::Batch(key) => client.batch_encoded(items, Some(key)).await.map(|_| None),
+            Self::Batch(key) => Ok(client.batch_encoded(items, Some(key)).await?.revision),
             Self::Restore(expected) => {
                 Ok(Some(client.restore(expected, items).await?.applied_revision))
             }

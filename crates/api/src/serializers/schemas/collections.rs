@@ -3,7 +3,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::TtlOrKeep;
+use super::{TtlOrKeep, requests::RevisionOrTag};
 
 /// The type of a collection, as the Redis command `TYPE` reports it.
 #[derive(Serialize, ToSchema)]
@@ -114,6 +114,12 @@ pub(crate) struct AppendBody {
     /// request fails with 412 if the key exists, and the copy is discarded.
     #[schema(required = false, nullable = false)]
     commit: Option<bool>,
+    /// Requires the key to have this revision or ETag. `*` only requires the key to exist.
+    #[schema(required = false, nullable = false)]
+    if_match: Option<RevisionOrTag>,
+    /// Requires that the key does not exist. The value must be `*`.
+    #[schema(required = false, nullable = false, pattern = r"^\*$")]
+    if_none_match: Option<String>,
 }
 
 /// The result of an append.
@@ -125,6 +131,9 @@ pub(crate) struct AppendedLength {
     r#type: CollectionType,
     /// The number of elements in the collection after the append.
     length: u64,
+    /// The revision of the write. It is present if the request had a condition and changed something.
+    #[schema(required = false, nullable = false)]
+    revision: Option<u64>,
 }
 
 /// One piece of the state of a stream's consumer groups. A group precedes its consumers and its

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use kvstore_structures::{
     ServiceError, TransactionView, ViewError, part_keys::idempotency_record_key,
 };
-use kvstore_types::{Key, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
+use kvstore_types::{Key, Revision, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 /// The result of looking up an append's idempotency key.
 pub(super) enum Attempt {
     /// The append has not been applied yet, and must write the record with this key.
     First { record_key: Key },
-    /// The append has been applied, and has left the collection with this length.
-    Retry { length: u64 },
+    /// The append has been applied, and has left the collection with this length. Its record
+    /// has the same revision as the write of the collection.
+    Retry { length: u64, revision: Option<Revision> },
 }
 
 /// Returns the key of the record for an append to `key`. A key cannot contain NUL, so the
@@ -38,7 +39,8 @@ pub(super) fn identify_attempt(
 
     match stored.split_last_chunk() {
         Some((stored_hash, length)) if stored_hash == request_hash => {
-            Ok(Attempt::Retry { length: u64::from_le_bytes(*length) })
+            let revision = view.stored_revision(&record_key);
+            Ok(Attempt::Retry { length: u64::from_le_bytes(*length), revision })
         }
         _ => Err(ServiceError::IdempotencyMismatch.into()),
     }

@@ -10,10 +10,11 @@ mod routing;
 pub(super) mod staging;
 
 use kvstore_structures::{
-    Collection, DEFAULT_SEQUENCE, DeletionAudit, Element, MemberUse, Permission, ServiceError,
-    TransactionView, ViewError, has_members, parse_stream_id, part_keys::staged_head_key,
+    Collection, CommitRevisions, DEFAULT_SEQUENCE, DeletionAudit, Element, MemberUse, Permission,
+    ServiceError, TransactionView, ViewError, has_members, parse_stream_id,
+    part_keys::staged_head_key,
 };
-use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl};
+use kvstore_types::{CollectionKind, Condition, Expiry, GroupRecord, Key, Ttl};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -46,6 +47,9 @@ struct AppendStep {
     /// The line to log if a staged collection replaces a value.
     #[serde(skip)]
     audit: Option<DeletionAudit>,
+    /// Receives the revision of an append that has a condition.
+    #[serde(skip)]
+    revisions: CommitRevisions,
 }
 
 impl From<AppendElements> for AppendStep {
@@ -68,6 +72,7 @@ impl From<AppendElements> for AppendStep {
             idempotency,
             extras: append.extras,
             audit: None,
+            revisions: CommitRevisions::default(),
         }
     }
 }
@@ -100,14 +105,25 @@ impl AppendStep {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<AppendOutcome, ViewError> {
+        if self.extras.condition.is_some() {
+            view.commit_alone(&self.revisions);
+        }
+
         let mut new_record = None;
         if let Some((name, request_hash)) = &self.idempotency {
             match identify_attempt(view, key, name, request_hash)? {
                 Attempt::First { record_key } => new_record = Some((record_key, request_hash)),
-                Attempt::Retry { length } => {
-                    return Ok(AppendOutcome::Appended { length, replayed: true });
+                Attempt::Retry { length, revision } => {
+                    let revision = self.extras.condition.and(revision);
+                    return Ok(AppendOutcome::Appended { length, replayed: true, revision });
                 }
             }
+        }
+
+        if let Some(condition) = self.extras.condition
+            && !holds(condition, view, key)?
+        {
+            return Ok(AppendOutcome::ConditionFailed);
         }
 
         // Without `replace`, a collection that was built in several appends must not overwrite a
@@ -132,7 +148,7 @@ impl AppendStep {
         if let Some((record_key, request_hash)) = new_record {
             write_record(view, &record_key, request_hash, length)?;
         }
-        Ok(AppendOutcome::Appended { length, replayed: false })
+        Ok(AppendOutcome::Appended { length, replayed: false, revision: None })
     }
 
     /// Applies the request, and returns the new length of the collection.
@@ -239,5 +255,21 @@ impl AppendStep {
             collection.mark_changed();
         }
         Ok(())
+    }
+}
+
+/// Checks a condition. As in a batch, a hash whose fields have all expired counts as missing.
+fn holds(condition: Condition, view: &mut TransactionView, key: &Key) -> Result<bool, ViewError> {
+    let exists = match Collection::open(view, key.clone(), CollectionKind::Hash) {
+        Ok(hash) => hash.exists() && !hash.has_only_expired_fields(view)?,
+        Err(ViewError::WrongType) => true,
+        Err(error) => return Err(error),
+    };
+
+    match condition {
+        Condition::Revision(revision) => Ok(exists && view.is_unchanged(key, Some(revision))?),
+        Condition::Present => Ok(exists),
+        Condition::Absent => Ok(!exists),
+        Condition::UnmodifiedSince(_) => Err(ServiceError::unexpected_outcome().into()),
     }
 }

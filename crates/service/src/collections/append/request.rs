@@ -1,7 +1,9 @@
 //! The request and the outcome of an append, which adds elements to a collection over HTTP.
 
 use kvstore_structures::{Element, LongName};
-use kvstore_types::{CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, RequestHash};
+use kvstore_types::{
+    CollectionKind, Condition, Expiry, GroupRecord, IdempotencyKey, Key, RequestHash, Revision,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -29,13 +31,15 @@ pub struct AppendElements {
 }
 
 /// The parts of an append that only imports and `kvstore undo` use. The messages between nodes do not
-/// carry them, so a follower runs an append with a name, an attachment or a stage itself.
+/// carry them, so a follower runs an append with a name, an attachment, a stage or a condition itself.
 #[derive(Debug, Clone, Default)]
 pub struct AppendExtras {
     pub name: Option<LongName>,
     /// An element that was not sent as JSON. It follows the others.
     pub attached: Option<Element>,
     pub stage: Option<AppendStage>,
+    /// What the key must satisfy before the append.
+    pub condition: Option<Condition>,
     pub is_from_redis: bool,
 }
 
@@ -47,7 +51,13 @@ pub enum AppendOutcome {
         length: u64,
         /// Whether this is a replay of an earlier request's result.
         replayed: bool,
+        /// The revision of the write. Only an append with a condition has it, because any other may
+        /// share its revision with a later write of the key.
+        #[serde(skip)]
+        revision: Option<Revision>,
     },
+    /// The key does not satisfy the condition.
+    ConditionFailed,
     /// The key holds something else.
     WrongType,
     /// The key exists, so the staged collection was discarded.

@@ -53,16 +53,22 @@ impl Session<'_> {
         };
         let mut step = AppendStep::from(append);
 
-        // The extras are a long Redis name, an attached element and the name of a hidden copy
-        // (`stage`), which only imports and `kvstore undo` use. A forwarded request cannot carry
-        // them, so even a follower runs such an append itself.
-        let has_extras =
-            !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None, .. });
+        // A forwarded request cannot carry the extras, so even a follower runs such an append itself.
+        let has_extras = !matches!(
+            step.extras,
+            AppendExtras { name: None, attached: None, stage: None, condition: None, .. }
+        );
         if has_extras {
             let audit = step.audit.insert(DeletionAudit::of_undo(self.caller, self.client));
             audit.add_key(key.clone());
+            let revisions = step.revisions.clone();
             let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
-            return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
+
+            let mut outcome = outcome.ok_or(RejectionReason::NoLeader)?;
+            if let AppendOutcome::Appended { revision, replayed: false, .. } = &mut outcome {
+                *revision = revisions.take().pop();
+            }
+            return Ok(outcome);
         }
 
         // The leader runs the append itself. It forwards the append only if it loses its leadership
