@@ -83,10 +83,6 @@ pub(crate) const REDIS_CHANGED_NAMES_BYTES_MAX: usize = 256 << 20;
 pub(crate) const REDIS_CHANGED_NAME_OVERHEAD_BYTES: usize = 64;
 /// The size above which an import moves the fingerprints of its keys to a temporary file.
 pub(crate) const REDIS_COPY_LOG_MEMORY_BYTES_MAX: usize = 16 << 20;
-/// The number of keys of a database that are read again to notice that it was flushed or swapped.
-pub(crate) const REDIS_WITNESSES_MAX: usize = 100;
-/// The last pass uses no larger key for that, because it would lengthen the pause.
-pub(crate) const REDIS_WITNESS_BYTES_MAX: u32 = 16 << 10;
 /// How often the last pass counts the keys of Redis before it lists them instead.
 pub(crate) const REDIS_COUNT_ATTEMPTS_MAX: u32 = 5;
 /// An import that follows Redis ends if more passes than this fail in a row.

@@ -48,7 +48,7 @@ use self::{
     batcher::{Batcher, BatcherSettings, key_prefix::KeyPrefix},
     lines::large_line_limit::LargeLineLimit,
     reader_queue::ReaderQueue,
-    redis::RedisDumpFormat,
+    redis::{RedisDumpFormat, TargetServer},
     sender::main_loop::BatchSender,
     source::ImportSource,
     starting_point::StartingPoint,
@@ -141,14 +141,22 @@ impl ImportOptions {
         let target = client.clone();
 
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
-        let mut batch_sender =
-            BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
         let server = source.redis_server();
         let finish =
             server.filter(|server| server.is_followed()).map(|server| server.finish.clone());
         let missed_change = server.map(|server| Arc::clone(&server.missed_change));
 
-        source.start(self.with_metadata, self.rows.clone(), Some(target), batcher)?;
+        let destination = TargetServer::new(client.clone(), outage.clone(), self.keeps_extra_keys);
+        let receipts = finish.is_some().then(|| Arc::clone(&destination.receipts));
+        let mut batch_sender =
+            BatchSender::new(client, outage, on_invalid, state, file.clone(), progress, receipts);
+
+        source.start(
+            self.with_metadata,
+            self.rows.clone(),
+            Some((target, destination)),
+            batcher,
+        )?;
         let outcome = batch_sender.run(receiver, finish, frontend).await;
         let missed_change = missed_change.and_then(|change| change.get().cloned());
 

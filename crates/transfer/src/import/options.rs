@@ -39,6 +39,8 @@ pub struct ImportOptions {
     pub source_changes: SourceChanges,
     /// A glob pattern that selects the keys of a Redis server or dump.
     pub pattern: Option<String>,
+    /// Accepts a destination with selected keys that a Redis server or dump lacks.
+    pub keeps_extra_keys: bool,
     /// Additional certificates to trust when connecting to Redis.
     pub ca_file: Option<PathBuf>,
     /// Restores versions, revisions and timestamps along with the values.
@@ -66,6 +68,12 @@ impl ImportOptions {
         ensure!(
             self.pattern.is_none() || !matches!(source, ImportSource::Input(..)),
             "--match only applies to a Redis server or a Redis dump"
+        );
+
+        ensure!(
+            !self.keeps_extra_keys || !matches!(source, ImportSource::Input(..)),
+            "--keep-extra-keys only applies to a Redis server or a Redis dump; other imports always \
+             keep such keys"
         );
 
         // A JSON dump of Redis cannot be resumed. However, it can look like NDJSON, so scripts may

@@ -72,7 +72,7 @@ impl ImportSource {
         mut self,
         with_metadata: bool,
         rows: RowOptions,
-        target: Option<Client>,
+        target: Option<(Client, TargetServer)>,
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
         // Messages cite line numbers only for `DetectedFormat::Lines`, the one resumable format.
@@ -86,8 +86,8 @@ impl ImportSource {
         let parse_mode =
             move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
 
-        let large_lines = target.clone().map(LargeLineLimit::of_server).unwrap_or_default();
-        let target = target.map(TargetServer::new);
+        let (client, target) = target.unzip();
+        let large_lines = client.map(LargeLineLimit::of_server).unwrap_or_default();
 
         std::thread::Builder::new()
             .name("reader".into())
@@ -114,7 +114,7 @@ impl ImportSource {
                 read_input(input, format, rows, parse_mode, large_lines, batcher)?;
             }
             Self::RedisDump(input, format, selection) => {
-                redis::read_dump(input.reader(), format, selection, batcher)?;
+                redis::read_dump(input, format, target, selection, batcher)?;
             }
             Self::Redis(redis, selection) => redis::read_server(redis, target, selection, batcher)?,
         }

@@ -1,6 +1,7 @@
 //! `kvstore import`: parses the options, runs the import with `kvstore_transfer`, and prints the
 //! result.
 
+mod redis_args;
 mod row_args;
 
 use std::{
@@ -12,7 +13,7 @@ use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals, SourceChanges};
 
-use self::row_args::RowArgs;
+use self::{redis_args::RedisArgs, row_args::RowArgs};
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
@@ -91,7 +92,8 @@ pub(super) struct ImportCommand {
     ///
     /// The import also copies deletions and changed TTLs, and it prints its backlog. Stop the programs
     /// that write to Redis, and then press Ctrl-C or send SIGTERM. The import makes a last pass, and
-    /// exits with code 0 if the copy is complete. A second signal aborts it.
+    /// exits with code 0 if the copy is complete. A second signal aborts it. It stops if
+    /// another program writes one of its keys in kvstore, or if Redis restarts.
     #[arg(long, requires = "from_redis", conflicts_with_all = ["file", "dry_run"], help_heading = "Input options")]
     pub(super) follow: bool,
 
@@ -105,6 +107,9 @@ pub(super) struct ImportCommand {
     /// Import only the keys of a Redis server or dump that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN", help_heading = "Input options")]
     pattern: Option<String>,
+
+    #[command(flatten)]
+    redis: RedisArgs,
 
     /// Restore the metadata from `export --with-metadata` into an empty store
     ///
@@ -223,6 +228,7 @@ impl ImportCommand {
             redis_password: settings::variable("REDISCLI_AUTH"),
             source_changes: self.source_changes(),
             pattern: self.pattern.clone(),
+            keeps_extra_keys: self.redis.keep_extra_keys,
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,
             resume: self.resume,
@@ -250,7 +256,7 @@ impl ImportCommand {
         let retry_hint = if report.can_resume {
             "to continue, run the same command with --resume"
         } else if self.follow {
-            START_OVER
+            "another import would overwrite each key that Redis has"
         } else {
             "it is safe to run the import again"
         };

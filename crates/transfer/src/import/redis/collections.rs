@@ -4,21 +4,20 @@
 //! scan. A stream is read by ID. A list can only be read by position, so a list that changes
 //! between two pages is read again.
 
-use std::collections::HashMap;
-
+use anyhow::Context;
 use kvstore_types::CollectionKind;
-use redis::{Value, cmd, pipe};
+use redis::{Value, pipe};
 
 use super::{
-    connection::{RedisConnection, parse_reply},
+    connection::{RedisConnection, check_key_error, parse_reply},
     field_deadlines::FieldDeadlines,
-    groups::copy_groups,
-    page::{PageRequest, RedisPage, parse_id},
+    groups::{StreamReading, read_groups},
+    page::{PageError, PageRequest, RedisPage},
     sorted_run::SortedRun,
     visitor::{CollectionTrailer, RedisKey, RedisVisitor},
-    writer::RedisWriter,
+    writer::{HAS_MEMBER_TTLS, RedisWriter, describe},
 };
-use crate::limits::REDIS_LIST_ATTEMPTS_MAX;
+use crate::{import::record::ParsedLine, limits::REDIS_LIST_ATTEMPTS_MAX};
 
 pub(super) struct CollectionCopy<'a, 'w> {
     pub(super) connection: &'a mut RedisConnection,
@@ -31,8 +30,12 @@ pub(super) struct CollectionCopy<'a, 'w> {
 }
 
 enum CopyError {
-    /// Redis did not return this collection, for this reason. The import can continue.
-    Unreadable(String),
+    /// Redis has replied with this error.
+    Rejected(String),
+    /// The collection cannot be copied, for this reason. The import can continue.
+    Unsupported(String),
+    /// The stream was deleted or has expired while it was read.
+    Vanished,
     /// The import must stop.
     Fatal(anyhow::Error),
 }
@@ -43,34 +46,48 @@ impl From<anyhow::Error> for CopyError {
     }
 }
 
+impl From<PageError> for CopyError {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Rejected(error) => Self::Rejected(error),
+            PageError::MemberTtls => Self::Unsupported(HAS_MEMBER_TTLS.to_owned()),
+        }
+    }
+}
+
 impl CollectionCopy<'_, '_> {
     /// Copies the collection, given its first page with any deadlines. Returns the bytes read.
-    pub(super) fn run(mut self, first_page: Result<RedisPage, String>) -> anyhow::Result<u64> {
-        self.writer.begin(self.key, self.kind)?;
+    pub(super) fn run(mut self, first_page: Result<RedisPage, PageError>) -> anyhow::Result<u64> {
+        let key = self.key;
+        self.writer.begin(key, self.kind)?;
 
-        match self.copy_elements(first_page) {
-            Ok(()) => {
-                let trailer = match self.kind {
-                    CollectionKind::Stream => self.copy_stream_metadata()?,
-                    _ => CollectionTrailer::default(),
-                };
-                self.writer.end(trailer)?;
-            }
-            Err(CopyError::Unreadable(reason)) => {
+        match self.copy_elements(first_page).and_then(|()| self.copy_trailer()) {
+            Ok(trailer) => self.writer.end(trailer)?,
+            Err(CopyError::Rejected(error)) => {
+                check_key_error(&error)
+                    .with_context(|| describe(key.database, &key.name, "cannot be read"))?;
                 self.writer.abandon()?;
-                self.writer.unsupported(self.key, &format!("cannot be read: {reason}"))?;
+                self.writer.unsupported(key, &format!("cannot be read: {error}"))?;
+            }
+            Err(CopyError::Unsupported(reason)) => {
+                self.writer.abandon()?;
+                self.writer.unsupported(key, &reason)?;
+            }
+            Err(CopyError::Vanished) => {
+                self.writer.abandon()?;
+                self.writer.push(ParsedLine::Blank)?;
             }
             Err(CopyError::Fatal(error)) => return Err(error),
         }
         Ok(self.bytes_read)
     }
 
-    fn copy_elements(&mut self, first_page: Result<RedisPage, String>) -> Result<(), CopyError> {
-        let page = first_page.map_err(CopyError::Unreadable)?;
+    fn copy_elements(&mut self, first_page: Result<RedisPage, PageError>) -> Result<(), CopyError> {
+        let page = first_page?;
         if self.kind == CollectionKind::List && page.next.is_some() {
             // The first page only provides the page size. The copy must read that page again,
             // after it has recorded the length and the ends of the list.
-            return self.copy_long_list(page.next_count());
+            return self.copy_long_list(page.next_count(self.connection.reply_size));
         }
         self.copy_pages(page)
     }
@@ -80,7 +97,7 @@ impl CollectionCopy<'_, '_> {
         let mut run = SortedRun::default();
 
         loop {
-            let count = page.next_count();
+            let count = page.next_count(self.connection.reply_size);
             self.bytes_read += page.bytes() as u64;
             run.extend(page.elements);
 
@@ -97,15 +114,9 @@ impl CollectionCopy<'_, '_> {
     /// Copies a list. A copy that takes several pages starts over if the length, the first element
     /// or the last element has changed in the meantime.
     fn copy_long_list(&mut self, count: usize) -> Result<(), CopyError> {
-        let name = &self.key.name;
-        let mut length_and_ends = pipe();
-        length_and_ends.cmd("LLEN").arg(name);
-        length_and_ends.cmd("LINDEX").arg(name).arg(0);
-        length_and_ends.cmd("LINDEX").arg(name).arg(-1);
-
         for _ in 0..REDIS_LIST_ATTEMPTS_MAX {
-            let before = self.connection.run_all(&length_and_ends)?;
-            let page = self.fetch(&PageRequest { count, ..PageRequest::first(self.kind) })?;
+            let before = self.length_and_ends()?;
+            let page = self.fetch(&PageRequest::first(self.kind, count))?;
 
             // A single `LRANGE` is atomic, so a list that fits in one page needs no comparison.
             if page.next.is_none() {
@@ -113,48 +124,56 @@ impl CollectionCopy<'_, '_> {
             }
 
             self.copy_pages(page)?;
-            let after = self.connection.run_all(&length_and_ends)?;
+            let after = self.length_and_ends()?;
             if after == before {
                 return Ok(());
             }
             self.writer.restart();
         }
 
-        Err(CopyError::Unreadable(format!(
-            "the list changed during each of {REDIS_LIST_ATTEMPTS_MAX} attempts; stop the programs \
-             that write to it, or import an RDB file"
+        Err(CopyError::Unsupported(format!(
+            "cannot be read: the list changed during each of {REDIS_LIST_ATTEMPTS_MAX} attempts; \
+             stop the programs that write to it, or import an RDB file"
         )))
+    }
+
+    fn length_and_ends(&mut self) -> Result<Vec<Value>, CopyError> {
+        let name = &self.key.name;
+        let mut pipeline = pipe();
+        pipeline.cmd("LLEN").arg(name);
+        pipeline.cmd("LINDEX").arg(name).arg(0);
+        pipeline.cmd("LINDEX").arg(name).arg(-1);
+
+        let replies = self.connection.run_all(&pipeline)?.into_iter();
+        replies.map(|reply| parse_reply(Some(reply)).map_err(CopyError::Rejected)).collect()
     }
 
     /// Reads a page. The fields of a hash get their deadlines.
     fn fetch(&mut self, request: &PageRequest) -> Result<RedisPage, CopyError> {
-        let reply =
-            self.connection.run(&request.command(self.key))?.map_err(CopyError::Unreadable)?;
-        let mut page = request.parse_reply(reply).map_err(CopyError::Unreadable)?;
+        let reply = self.connection.run(&request.command(self.key))?;
+        let mut page =
+            reply.and_then(|reply| request.parse_reply(reply)).map_err(CopyError::Rejected)?;
 
-        if let Some(command) = self.field_deadlines.request(&self.key.name, &page.elements) {
+        let command = self.field_deadlines.request(&self.key.name, self.kind, &page.elements);
+        if let Some(command) = command {
             let reply = self.connection.run_all(pipe().add_command(command))?.pop();
-            let now = self.writer.now_millis();
-            self.field_deadlines
-                .apply(&mut page.elements, reply, now)
-                .map_err(CopyError::Unreadable)?;
+            self.field_deadlines.apply(&mut page.elements, reply, self.writer.now_millis())?;
         }
         Ok(page)
     }
 
     /// Copies the consumer groups of a stream, and returns its last ID.
-    fn copy_stream_metadata(&mut self) -> anyhow::Result<CollectionTrailer> {
-        let info = self.connection.run(cmd("XINFO").arg("STREAM").arg(&self.key.name))?;
-
-        // Without XINFO, the last ID is that of the last entry.
-        let mut info: HashMap<String, Value> = info.unwrap_or_default();
-        let last_id = parse_reply::<String>(info.remove("last-generated-id"));
-        let last_id = last_id.ok().and_then(|id| parse_id(&id));
-
-        let group_count = parse_reply::<u64>(info.remove("groups"));
-        if group_count.is_ok_and(|count| count > 0) {
-            copy_groups(self.connection, self.writer, &self.key.name, info)?;
+    fn copy_trailer(&mut self) -> Result<CollectionTrailer, CopyError> {
+        if self.kind != CollectionKind::Stream {
+            return Ok(CollectionTrailer::default());
         }
-        Ok(CollectionTrailer { last_id })
+
+        match read_groups(self.connection, self.key, &mut |record| {
+            self.writer.group_record(record)
+        })? {
+            StreamReading::Complete(trailer) => Ok(trailer),
+            StreamReading::Vanished => Err(CopyError::Vanished),
+            StreamReading::Interrupted(error) => Err(CopyError::Rejected(error)),
+        }
     }
 }

@@ -29,15 +29,27 @@ pub(super) fn notes(
         ));
     }
 
+    let mut served = stats.lines().filter_map(served_command);
+    if served.any(|(name, _)| matches!(name, "flushdb" | "flushall")) {
+        notes.push(
+            "Redis has served FLUSHDB or FLUSHALL, which kvstore refuses for database 0 if the REST \
+             API has written there or --redis-protect-db0 is set"
+                .to_owned(),
+        );
+    }
+
     let setting = connection
         .run::<(String, String)>(cmd("CONFIG").arg("GET").arg("notify-keyspace-events"))?;
-    if let Ok((_, events)) = setting
-        && !events.is_empty()
-    {
-        notes.push(format!(
+    match setting {
+        Ok((_, events)) if events.is_empty() => {}
+        Ok((_, events)) => notes.push(format!(
             "Redis has notify-keyspace-events set to {events:?}; check in kvstore's Redis guide \
              that the events your applications need exist"
-        ));
+        )),
+        Err(_) => notes.push(
+            "the check for keyspace notifications was skipped, because Redis did not answer CONFIG GET"
+                .to_owned(),
+        ),
     }
 
     Ok(notes)

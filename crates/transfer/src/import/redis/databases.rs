@@ -1,6 +1,6 @@
 //! Finds the databases of a Redis server that an import reads, and switches between them.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use kvstore_types::limits::REDIS_DATABASES;
 use redis::{Value, cmd, pipe};
 
@@ -49,6 +49,8 @@ impl SourceDatabases {
         for database in 1..DATABASES_PROBED_MAX {
             if let Err(error) = try_select(connection, database)? {
                 found.is_select_forbidden = error.starts_with("NOPERM");
+                let is_answer = found.is_select_forbidden || error.starts_with("ERR");
+                ensure!(is_answer, "cannot select database {database}: {error}");
                 break;
             }
             found.numbers.push(database);

@@ -2,7 +2,7 @@
 //! times or as remaining TTLs.
 
 use kvstore_storage::{Clock, SystemClock};
-use redis::{Value, cmd};
+use redis::cmd;
 
 use super::connection::RedisConnection;
 use crate::limits::REDIS_CLOCK_DIFFERENCE_MS_MAX;
@@ -29,10 +29,7 @@ impl ExpiryMode {
     /// Prefers absolute times. They require PEXPIRETIME, which was added in Redis 7, and a Redis
     /// clock that agrees with the local one.
     pub(super) fn detect(connection: &mut RedisConnection) -> anyhow::Result<Self> {
-        // Send PEXPIRETIME without a key. Only a server that supports the command replies with
-        // "wrong number of arguments".
-        let probe = connection.run::<Value>(&cmd("PEXPIRETIME"))?;
-        let has_command = probe.is_err_and(|error| error.contains("wrong number of arguments"));
+        let has_command = connection.has_command("PEXPIRETIME")?;
 
         let time = connection.run::<(i64, i64)>(&cmd("TIME"))?;
         let now = SystemClock::default().now().as_micros() / 1_000;

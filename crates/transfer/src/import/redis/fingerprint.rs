@@ -9,11 +9,12 @@ use std::{
 };
 
 use foldhash::quality::FixedState;
-use kvstore_types::CollectionKind;
+use kvstore_storage::{Clock as _, SystemClock};
+use kvstore_types::{CollectionKind, GroupRecord, Key};
 
 use super::{
     expiry_mode::ExpiryMode,
-    visitor::{RedisElement, RedisKey},
+    visitor::{CollectionTrailer, RedisElement, RedisKey},
 };
 use crate::limits::REDIS_CLOCK_DIFFERENCE_MS_MAX;
 
@@ -52,6 +53,38 @@ pub(super) struct Fingerprint {
     lasting: u64,
     /// The deadline and the hash of each field that has a TTL.
     fields: Vec<(i64, u64)>,
+    pub(super) groups: GroupsDigest,
+}
+
+/// Summarizes the parts of a stream that change without a report. It omits the times, which are derived
+/// from the moment of the reading.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct GroupsDigest(u64);
+
+impl GroupsDigest {
+    pub(super) fn add_record(&mut self, record: &GroupRecord) {
+        match record {
+            GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
+                self.add((entries_added, max_deleted_entry_id));
+            }
+            GroupRecord::Group { name, last_delivered_id, entries_read } => {
+                self.add((name, last_delivered_id, entries_read));
+            }
+            GroupRecord::Consumer { group, name, .. } => self.add((group, name)),
+            GroupRecord::Pending { group, consumer, id, deliveries, .. } => {
+                self.add((group, consumer, id, deliveries));
+            }
+            other => self.add(format!("{other:?}")),
+        }
+    }
+
+    pub(super) fn add_trailer(&mut self, trailer: CollectionTrailer) {
+        self.add(trailer.last_id);
+    }
+
+    fn add(&mut self, content: impl Hash) {
+        self.0 = self.0.wrapping_add(FixedState::default().hash_one(content));
+    }
 }
 
 /// The part of a key that has not expired at some time.
@@ -64,7 +97,8 @@ struct Remainder {
 impl Fingerprint {
     pub(super) fn new(key: &RedisKey, kind: Option<CollectionKind>) -> Self {
         let deadline = key.expires_at_millis.unwrap_or(NEVER);
-        Self { kind, element_count: 0, bytes: 0, deadline, lasting: 0, fields: Vec::new() }
+        let groups = GroupsDigest::default();
+        Self { kind, element_count: 0, bytes: 0, deadline, lasting: 0, fields: Vec::new(), groups }
     }
 
     pub(super) fn add_string(&mut self, value: &[u8]) {
@@ -109,8 +143,8 @@ impl Fingerprint {
         FixedState::default().hash_one((self.kind.map(CollectionKind::name), content))
     }
 
-    pub(super) const fn has_expired(&self, now_millis: i64) -> bool {
-        self.deadline <= now_millis
+    pub(super) const fn has_field_ttls(&self) -> bool {
+        !self.fields.is_empty()
     }
 
     /// Returns whether a part of the key outlasts this time by more than the clocks may differ.
@@ -171,8 +205,24 @@ impl Fingerprint {
 
         let (deadline, lasting) = read_pair()?;
         let fields = (0..field_count).map(|_| read_pair()).collect::<io::Result<_>>()?;
-        Ok(Self { kind: None, element_count: 0, bytes: 0, deadline, lasting, fields })
+        let groups = GroupsDigest::default();
+        Ok(Self { kind: None, element_count: 0, bytes: 0, deadline, lasting, fields, groups })
     }
+}
+
+pub(super) fn now_millis() -> i64 {
+    SystemClock::default().now().as_micros() / 1_000
+}
+
+/// Returns whether an expiry time may have passed on a server whose clock is ahead.
+pub(super) fn expires_soon(expires_at_millis: Option<i64>) -> bool {
+    let cutoff = now_millis().saturating_add_unsigned(REDIS_CLOCK_DIFFERENCE_MS_MAX);
+    expires_at_millis.is_some_and(|at| at <= cutoff)
+}
+
+/// Returns a hash that stands for a stored key in a large set.
+pub(super) fn key_hash(key: &Key) -> u64 {
+    FixedState::default().hash_one(key.as_str())
 }
 
 pub(super) fn read_number(input: &mut impl Read) -> io::Result<u64> {

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use kvstore_types::{CollectionKind, Key, Ttl};
+use kvstore_types::{CollectionKind, Condition, Key, Revision, Ttl};
 
 use crate::{json, limits::IMPORT_BATCH_BYTES_MAX};
 
@@ -12,6 +12,8 @@ pub(super) struct TargetKey {
     pub(super) key: Key,
     pub(super) redis_name: Option<String>,
     pub(super) expiry: Option<Ttl>,
+    /// What the key must satisfy before an import that follows its source replaces it.
+    pub(super) condition: Option<Condition>,
 }
 
 pub(super) enum ItemValue<'a> {
@@ -46,6 +48,11 @@ pub(super) fn write_item(
         let deadline = jiff::Timestamp::from_microsecond(deadline.as_micros())?;
         write!(out, ",\"expires_at\":\"{deadline}\"")?;
     }
+    match target.condition {
+        Some(Condition::Revision(revision)) => write!(out, ",\"if_match\":\"{revision}\"")?,
+        Some(_) => out.extend_from_slice(b",\"if_none_match\":\"*\""),
+        None => {}
+    }
     out.push(b'}');
     if let Some(name) = &target.redis_name {
         json::add_field(out, "redis_name", name);
@@ -53,10 +60,15 @@ pub(super) fn write_item(
     Ok(())
 }
 
-/// Replaces the content of `out` with the JSON of an item that deletes a key.
-pub(super) fn write_deletion(key: &Key, out: &mut Vec<u8>) -> serde_json::Result<()> {
+/// Replaces the content of `out` with the JSON of an item that deletes a revision of a key.
+pub(super) fn write_deletion(
+    key: &Key,
+    revision: Revision,
+    out: &mut Vec<u8>,
+) -> serde_json::Result<()> {
     out.clear();
-    serde_json::to_writer(out, &serde_json::json!({ "key": key.as_str(), "delete": true }))
+    let item = serde_json::json!({ "key": key.as_str(), "delete": true, "if_match": revision.0 });
+    serde_json::to_writer(out, &item)
 }
 
 /// Writes text as it is, and binary data as base64. A value counts as binary if it is not UTF-8 or

@@ -5,15 +5,17 @@
 
 use std::sync::atomic::Ordering;
 
+use anyhow::Context;
 use kvstore_types::CollectionKind;
 use redis::{Value, pipe};
 
 use super::{
     collections::CollectionCopy,
-    connection::parse_reply,
+    connection::{check_key_error, parse_reply},
     key_copy::{KeyCopy, KeyPresence},
-    page::{PageRequest, RedisPage},
+    page::{FIRST_PAGE_ELEMENTS, PageError, PageRequest, RedisPage},
     visitor::{RedisKey, RedisVisitor},
+    writer::describe,
 };
 use crate::import::record::ParsedLine;
 
@@ -31,7 +33,7 @@ enum KeyType {
 enum Fetched {
     String(Vec<u8>),
     /// The first page of a collection, or the reason why it cannot be used.
-    Collection(CollectionKind, Result<RedisPage, String>),
+    Collection(CollectionKind, Result<RedisPage, PageError>),
     /// The key was deleted or has expired since the scan.
     Vanished,
     /// Redis returned this error.
@@ -39,12 +41,13 @@ enum Fetched {
 }
 
 impl Fetched {
-    fn parse(key_type: KeyType, reply: Value) -> Self {
+    fn parse(key_type: KeyType, reply: Value, count: usize) -> Self {
         match (key_type, reply) {
             (KeyType::String, Value::BulkString(value)) => Self::String(value),
             (KeyType::String, _) => Self::Vanished,
             (KeyType::Collection(kind), reply) => {
-                Self::Collection(kind, PageRequest::first(kind).parse_reply(reply))
+                let page = PageRequest::first(kind, count).parse_reply(reply);
+                Self::Collection(kind, page.map_err(PageError::Rejected))
             }
         }
     }
@@ -52,19 +55,57 @@ impl Fetched {
 
 impl KeyCopy<'_, '_> {
     pub(super) fn copy_by_type(&mut self, keys: &[RedisKey]) -> anyhow::Result<()> {
-        for keys in keys.chunks(COLLECTIONS_PER_FETCH) {
-            let mut fetched = self.fetch_values(keys)?;
-            self.add_field_deadlines(&mut fetched)?;
-
-            for (key, value) in fetched {
-                self.copy_value(&key, value)?;
-            }
+        if !self.connection.reply_size.is_reduced() {
+            let mut groups = keys.chunks(COLLECTIONS_PER_FETCH);
+            return groups.try_for_each(|keys| self.copy_together(keys, FIRST_PAGE_ELEMENTS));
         }
-        Ok(())
+
+        let bytes_max = self.connection.reply_size.bytes();
+        let mut group = Vec::new();
+        let mut group_bytes = 0;
+        for (key, bytes) in keys.iter().zip(self.memory_usage(keys)?) {
+            let Some(bytes) = bytes.filter(|bytes| *bytes <= bytes_max) else {
+                self.copy_together(std::slice::from_ref(key), 1)?;
+                continue;
+            };
+
+            if group_bytes + bytes > bytes_max {
+                self.copy_together(&std::mem::take(&mut group), FIRST_PAGE_ELEMENTS)?;
+                group_bytes = 0;
+            }
+            group.push(key.clone());
+            group_bytes += bytes;
+        }
+        self.copy_together(&group, FIRST_PAGE_ELEMENTS)
+    }
+
+    /// Returns the size of each key, or `None` if Redis does not tell it.
+    fn memory_usage(&mut self, keys: &[RedisKey]) -> anyhow::Result<Vec<Option<usize>>> {
+        let mut pipeline = pipe();
+        for key in keys {
+            pipeline.cmd("MEMORY").arg("USAGE").arg(&key.name);
+        }
+
+        let sizes = self.connection.run_all(&pipeline)?.into_iter().map(|reply| match reply {
+            Value::Nil => Some(0),
+            reply => parse_reply(Some(reply)).ok(),
+        });
+        Ok(sizes.collect())
+    }
+
+    /// `count` is the number of elements in the first page of each collection.
+    fn copy_together(&mut self, keys: &[RedisKey], count: usize) -> anyhow::Result<()> {
+        let mut fetched = self.fetch_values(keys, count)?;
+        self.add_field_deadlines(&mut fetched)?;
+        fetched.into_iter().try_for_each(|(key, value)| self.copy_value(&key, value))
     }
 
     /// Fetches the expiry time of each key, and its string value or the first page of its elements.
-    fn fetch_values(&mut self, keys: &[RedisKey]) -> anyhow::Result<Vec<(RedisKey, Fetched)>> {
+    fn fetch_values(
+        &mut self,
+        keys: &[RedisKey],
+        count: usize,
+    ) -> anyhow::Result<Vec<(RedisKey, Fetched)>> {
         let types = self.run_for_each_key("TYPE", keys)?;
 
         let mut readable = Vec::new();
@@ -74,7 +115,7 @@ impl KeyCopy<'_, '_> {
             match key_type {
                 KeyType::String => pipeline.cmd("GET").arg(&key.name),
                 KeyType::Collection(kind) => {
-                    pipeline.add_command(PageRequest::first(kind).command(key))
+                    pipeline.add_command(PageRequest::first(kind, count).command(key))
                 }
             };
             self.request_expiry(&mut pipeline, key);
@@ -90,7 +131,7 @@ impl KeyCopy<'_, '_> {
             let presence = self.set_expiry(&mut key, replies.next(), now);
             let value = match (presence, value) {
                 (Err(error), _) | (_, Err(error)) => Fetched::Unreadable(error),
-                (Ok(KeyPresence::Exists), Ok(value)) => Fetched::parse(key_type, value),
+                (Ok(KeyPresence::Exists), Ok(value)) => Fetched::parse(key_type, value, count),
                 (Ok(KeyPresence::Vanished), Ok(_)) => Fetched::Vanished,
             };
             fetched.push((key, value));
@@ -129,9 +170,10 @@ impl KeyCopy<'_, '_> {
         let mut pipeline = pipe();
         let mut requested = Vec::new();
         for (key, value) in fetched {
-            if let Fetched::Collection(_, first_page) = value
+            if let Fetched::Collection(kind, first_page) = value
                 && let Ok(page) = first_page
-                && let Some(command) = self.field_deadlines.request(&key.name, &page.elements)
+                && let Some(command) =
+                    self.field_deadlines.request(&key.name, *kind, &page.elements)
             {
                 pipeline.add_command(command);
                 requested.push(first_page);
@@ -174,6 +216,8 @@ impl KeyCopy<'_, '_> {
     }
 
     fn report_unreadable(&mut self, key: &RedisKey, error: &str) -> anyhow::Result<()> {
+        check_key_error(error)
+            .with_context(|| describe(key.database, &key.name, "cannot be read"))?;
         self.writer.invalid(key, &format!("cannot be read: {error}"))
     }
 }

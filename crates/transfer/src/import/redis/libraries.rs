@@ -5,59 +5,62 @@ use std::collections::HashMap;
 use redis::{Value, cmd};
 
 use super::{
-    connection::{RedisConnection, parse_reply},
-    server_info::ServerInfo,
-    visitor::RedisVisitor,
-    writer::RedisWriter,
+    connection::parse_reply, server::RedisSource, visitor::RedisVisitor, writer::RedisWriter,
 };
+use crate::import::loss::Loss;
 
 /// The beginnings of the errors of a server that has no functions, such as Redis 6, or a kvstore
 /// server that has not enabled them.
 const NO_FUNCTIONS: [&str; 2] = ["ERR unknown command", "ERR not supported"];
 
-/// Passes every library to the writer.
-pub(super) fn read_libraries(
-    connection: &mut RedisConnection,
-    info: &ServerInfo,
-    writer: &mut RedisWriter<'_>,
-) -> anyhow::Result<()> {
-    let listing = cmd("FUNCTION").arg("LIST").arg("WITHCODE").clone();
-    let libraries: Vec<HashMap<String, Value>> = match connection.run(&listing)? {
-        Ok(libraries) => libraries,
-        Err(error) => return report_failure(&error, info, writer),
-    };
+pub(super) const LIBRARIES_CHANGED: &str = "the function libraries changed";
 
-    for mut library in libraries {
-        match parse_reply::<Vec<u8>>(library.remove("library_code")) {
-            Ok(code) => writer.library(&code)?,
-            Err(error) => return report_failure(&error, info, writer),
+/// The code of each library in sorted order, or the error with which Redis has refused to list them.
+#[derive(PartialEq, Eq)]
+pub(super) struct SourceLibraries(Result<Vec<Vec<u8>>, String>);
+
+impl SourceLibraries {
+    pub(super) fn read(source: &mut RedisSource) -> anyhow::Result<Self> {
+        let listing = cmd("FUNCTION").arg("LIST").arg("WITHCODE").clone();
+        let libraries = source.connection.run::<Vec<HashMap<String, Value>>>(&listing)?;
+        let codes = libraries.and_then(|libraries| {
+            let codes = libraries.into_iter().map(|mut library| library.remove("library_code"));
+            codes.map(parse_reply).collect::<Result<Vec<Vec<u8>>, _>>()
+        });
+
+        let count = source.info.number("number_of_libraries");
+        Ok(Self(match codes {
+            Ok(mut codes) => {
+                codes.sort_unstable();
+                Ok(codes)
+            }
+            Err(_) if count == Some(0) => Ok(Vec::new()),
+            Err(error) if count.is_none() && lacks_functions(&error) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }))
+    }
+
+    /// Reports libraries that cannot be listed. The usual cause is a user who may only read keys.
+    pub(super) fn check_readable(&self, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
+        match &self.0 {
+            Err(error) if !writer.selection.is_set() => {
+                let reason = format!(
+                    "the function libraries cannot be read; allow the Redis user to run FUNCTION \
+                     LIST ({error})"
+                );
+                writer.batcher().report_loss(Loss::Functions, reason)
+            }
+            _ => Ok(()),
         }
     }
-    Ok(())
+
+    /// Passes every library to the writer.
+    pub(super) fn copy(&self, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
+        self.check_readable(writer)?;
+        self.0.iter().flatten().try_for_each(|code| writer.library(code))
+    }
 }
 
-/// Reports that the libraries cannot be listed, unless the server is known to have none. The usual
-/// cause is a user who may only read keys.
-fn report_failure(
-    error: &str,
-    info: &ServerInfo,
-    writer: &mut RedisWriter<'_>,
-) -> anyhow::Result<()> {
-    let count = info.0.lines().find_map(|line| line.strip_prefix("number_of_libraries:"));
-    let count: Option<u64> = count.and_then(|count| count.parse().ok());
-    let lacks_functions = NO_FUNCTIONS.iter().any(|text| error.starts_with(text));
-
-    let advice = format!("allow the Redis user to run FUNCTION LIST ({error})");
-    match count {
-        Some(0) => Ok(()),
-        Some(count) => {
-            let reason = format!("the function libraries cannot be read; {advice}");
-            writer.batcher().report_missing(count, reason)
-        }
-        None if lacks_functions || writer.selection.is_set() => Ok(()),
-        None => {
-            let reason = format!("function libraries were not checked; {advice}");
-            writer.batcher().report_missing(1, reason)
-        }
-    }
+fn lacks_functions(error: &str) -> bool {
+    NO_FUNCTIONS.iter().any(|text| error.starts_with(text))
 }

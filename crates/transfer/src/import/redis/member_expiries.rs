@@ -1,4 +1,4 @@
-//! Collects the expiry times that KeyDB and Dragonfly give to the members of collections.
+//! Collects the expiry times that Redis 8.12, KeyDB and Dragonfly give to the members of collections.
 //!
 //! KeyDB writes them after their collection, which an import has sent by then. The pass that
 //! validates an RDB file therefore collects them, and the import looks them up.
@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 96;
 /// The expiry times of one collection's members, in Unix milliseconds.
 pub(super) type MemberDeadlines = HashMap<Vec<u8>, i64>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct MemberExpiries {
     /// The collections, by database and name.
     collections: HashMap<(u64, Vec<u8>), MemberDeadlines>,

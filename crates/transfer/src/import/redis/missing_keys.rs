@@ -1,71 +1,90 @@
 //! Reports the reasons why a Redis server or its user may not see all keys.
 
-use redis::cmd;
-
 use super::{
     connection::RedisConnection,
-    databases::{SourceDatabases, select, try_select},
+    databases::{select, try_select},
+    server::RedisSource,
     server_info::ServerInfo,
 };
-use crate::import::batcher::Batcher;
+use crate::import::{batcher::Batcher, loss::Loss};
 
-/// The number of missing keys is unknown, so each reason counts as one skipped entry.
 pub(super) fn report_missing_keys(
-    connection: &mut RedisConnection,
-    info: &ServerInfo,
-    databases: &SourceDatabases,
+    source: &mut RedisSource,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    if is_cluster_node(connection, info)? && !owns_all_slots(connection)? {
-        let reason = "this Redis Cluster node has only some of the keys; import from each master";
-        batcher.report_missing(1, reason.to_owned())?;
+    if let Some(warning) = source.info.version_warning() {
+        batcher.note(warning)?;
     }
 
-    if databases.is_select_forbidden {
+    if source.slots.as_ref().is_some_and(|slots| !slots.are_all()) {
+        let reason = "this Redis Cluster node has only some of the keys; import from each master";
+        batcher.report_loss(Loss::OtherMasters, reason.to_owned())?;
+    }
+
+    if source.databases.is_select_forbidden {
         let reason = "the Redis user may not access other databases; allow it to use SELECT, or \
                       end the URL in /0 to import only database 0";
-        batcher.report_missing(1, reason.to_owned())?;
+        batcher.report_loss(Loss::UnseenKeys, reason.to_owned())?;
     }
 
-    if let Some(name) = info.fork_with_member_expiries() {
+    if let Some(name) = fork_with_member_expiries(source)? {
         let reason = format!(
             "{name} can give the members of a collection expiry times that only its RDB file \
-             shows; import that file, or use --skip-invalid if no member expires"
+             shows; import that file"
         );
-        batcher.report_missing(1, reason)?;
+        batcher.report_loss(Loss::MemberTtls, reason)?;
     }
-
-    if info.has_field("master_link_status:down") {
-        let reason = "this replica is not connected to its master, so it may lack keys";
-        batcher.report_missing(1, reason.to_owned())?;
-    }
-    Ok(())
+    report_replica_link(&source.info, batcher)
 }
 
-fn is_cluster_node(connection: &mut RedisConnection, info: &ServerInfo) -> anyhow::Result<bool> {
-    if info.is_available() {
-        return Ok(info.has_field("cluster_enabled:1"));
+pub(super) fn report_replica_link(info: &ServerInfo, batcher: &mut Batcher) -> anyhow::Result<()> {
+    let reason = if info.field("master_link_status") == Some("down") {
+        "this replica is not connected to its master, so it may lack keys"
+    } else if info.is_replica() && !info.is_available() {
+        "this replica may lack keys; allow the Redis user to run INFO, or import from the master"
+    } else {
+        return Ok(());
+    };
+    batcher.report_loss(Loss::UnseenKeys, reason.to_owned())
+}
+
+/// Reports the keys that Redis has evicted during the import, which neither server may have now.
+pub(super) fn report_evictions(count: u64, batcher: &mut Batcher) -> anyhow::Result<()> {
+    if count == 0 {
+        return Ok(());
     }
 
-    // A cluster has only database 0.
+    let plural = if count == 1 { "" } else { "s" };
+    let reason = format!(
+        "Redis has evicted {count} key{plural} during the import, which the copy may lack; raise \
+         its maxmemory"
+    );
+    batcher.report_loss(Loss::EvictedKeys, reason)
+}
+
+fn fork_with_member_expiries(source: &mut RedisSource) -> anyhow::Result<Option<&'static str>> {
+    // KeyDB's HELLO equals that of Redis.
+    if !source.info.is_available() && source.connection.has_command("EXPIREMEMBER")? {
+        return Ok(Some("KeyDB"));
+    }
+    Ok(source.info.fork_with_member_expiries())
+}
+
+pub(super) fn is_cluster_node(
+    connection: &mut RedisConnection,
+    info: &ServerInfo,
+) -> anyhow::Result<bool> {
+    if let Some(mode) = info.mode() {
+        return Ok(mode == "cluster");
+    }
+
+    // Without HELLO, the server is older than Redis 6, whose clusters have only database 0.
     if connection.database.unwrap_or(0) != 0 {
         return Ok(false);
     }
-
-    // Without INFO, a cluster node can be recognized by how it rejects SELECT.
     if let Err(error) = try_select(connection, 1)? {
         return Ok(error.contains("cluster mode"));
     }
     select(connection, 0)?;
     Ok(false)
-}
-
-fn owns_all_slots(connection: &mut RedisConnection) -> anyhow::Result<bool> {
-    let nodes = connection.run::<String>(cmd("CLUSTER").arg("NODES"))?;
-    Ok(nodes.is_ok_and(|nodes| nodes.lines().any(is_own_node_with_all_slots)))
-}
-
-/// Returns whether a line of `CLUSTER NODES` describes the connected node and lists every slot.
-fn is_own_node_with_all_slots(line: &str) -> bool {
-    line.contains("myself") && line.ends_with(" 0-16383")
 }

@@ -2,12 +2,11 @@
 //! through kvstore's Redis port. Every source passes its keys to `writer.rs`, which decides how
 //! they are stored.
 
-mod change_check;
 mod collections;
 mod compatibility;
-mod connect;
 mod connection;
 mod databases;
+mod destination;
 mod elements;
 mod expiry_mode;
 mod field_deadlines;
@@ -18,7 +17,9 @@ mod item_json;
 mod json_dumps;
 mod key_copy;
 mod keys;
+mod ledger;
 mod libraries;
+mod limits;
 mod member_expiries;
 mod missing_keys;
 mod open_collection;
@@ -26,27 +27,29 @@ mod page;
 mod rdb;
 mod selection;
 mod server;
+mod server_history;
 mod server_info;
 mod single_copy;
 mod sorted_run;
 mod strings;
 mod tracking;
-mod url;
 mod visitor;
 mod writer;
 
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, bail};
+use foldhash::HashSet;
 
 pub use self::server::SourceChanges;
 pub(super) use self::{
-    connect::RedisLogin, follow::target::TargetServer, selection::KeySelection, server::RedisSource,
+    connection::RedisLogin, destination::TargetServer, selection::KeySelection, server::RedisSource,
 };
 use self::{json_dumps::JsonDumpLayout, member_expiries::MemberExpiries, writer::RedisWriter};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.
+#[derive(Clone)]
 pub(super) enum RedisDumpFormat {
     /// The snapshot format of Redis and Valkey.
     Rdb(MemberExpiries),
@@ -106,7 +109,7 @@ pub(super) fn read_server(
         (SourceChanges::Follow { retry_for }, Some(target)) => {
             follow::follow(source, target, selection, batcher, retry_for)?
         }
-        _ => single_copy::copy_once(source, selection, batcher)?,
+        _ => single_copy::copy_once(source, target, selection, batcher)?,
     };
     if let Some(change) = change {
         source.missed_change.get_or_init(|| change);
@@ -118,22 +121,41 @@ pub(super) fn read_server(
     Ok(())
 }
 
-/// Passes the selected keys of a dump file to the batcher.
+/// Passes the selected keys of a dump file to the batcher. A dry run has no `target`.
 pub(super) fn read_dump(
-    reader: &mut dyn BufRead,
+    input: &mut ImportInput,
     format: &mut RedisDumpFormat,
+    target: Option<&TargetServer>,
     selection: &KeySelection,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
+    if let Some(target) = target.filter(|target| !target.keeps_extra_keys) {
+        destination::check_against_dump(target, selection, || {
+            let mut discarding = batcher.discarding();
+            let mut writer = RedisWriter::new(&mut discarding, selection);
+            writer.key_hashes = Some(HashSet::default());
+            input.look_ahead(|reader| visit_dump(reader, &mut format.clone(), &mut writer))?;
+            Ok(writer.key_hashes.unwrap_or_default())
+        })?;
+    }
+
     let mut writer = RedisWriter::new(batcher, selection);
-    let result = match format {
+    let result = visit_dump(input.reader(), format, &mut writer);
+    writer.finish(result)
+}
+
+fn visit_dump(
+    reader: &mut dyn BufRead,
+    format: &mut RedisDumpFormat,
+    writer: &mut RedisWriter<'_>,
+) -> anyhow::Result<()> {
+    match format {
         RedisDumpFormat::Rdb(member_expiries) => {
             writer.member_expiries = std::mem::take(member_expiries);
-            rdb::read_rdb(reader, &mut writer)
+            rdb::read_rdb(reader, writer)
         }
         RedisDumpFormat::Json(layout) => {
-            json_dumps::read(&mut JsonReader::new(reader), *layout, &mut writer)
+            json_dumps::read(&mut JsonReader::new(reader), *layout, writer)
         }
-    };
-    writer.finish(result)
+    }
 }

@@ -159,6 +159,7 @@ impl OpenCollection {
         self.element_bytes = 0;
 
         options.replace = self.sent != SentElements::Beginning;
+        options.condition = self.target.condition;
         options.groups = std::mem::take(&mut self.groups);
         options.redis_name.clone_from(&self.target.redis_name);
         options.expiry = Expiry::Set(self.target.expiry);

@@ -4,14 +4,28 @@ use kvstore_types::CollectionKind;
 use redis::{Cmd, Value, cmd};
 
 use super::{
-    connection::parse_reply,
+    connection::{ReplySize, parse_reply},
     elements::format_id,
+    limits::PAGE_GROWTH_MAX,
     visitor::{RedisElement, RedisKey, StreamEntryId},
 };
-use crate::limits::{REDIS_FETCH_BYTES, REDIS_PAGE_ELEMENTS_MAX};
+use crate::limits::REDIS_PAGE_ELEMENTS_MAX;
 
 /// The number of elements in the first page. Their size determines the length of the next page.
-const FIRST_PAGE_ELEMENTS: usize = 32;
+pub(super) const FIRST_PAGE_ELEMENTS: usize = 32;
+
+/// Why a page cannot be copied.
+pub(super) enum PageError {
+    /// Redis has replied with this error, or with something unexpected.
+    Rejected(String),
+    MemberTtls,
+}
+
+impl From<String> for PageError {
+    fn from(error: String) -> Self {
+        Self::Rejected(error)
+    }
+}
 
 pub(super) struct PageRequest {
     pub(super) kind: CollectionKind,
@@ -28,13 +42,13 @@ pub(super) enum PagePosition {
 }
 
 impl PageRequest {
-    pub(super) const fn first(kind: CollectionKind) -> Self {
+    pub(super) const fn first(kind: CollectionKind, count: usize) -> Self {
         let from = match kind {
             CollectionKind::List => PagePosition::ListIndex(0),
             CollectionKind::Stream => PagePosition::StreamId((0, 0)),
             _ => PagePosition::ScanCursor(0),
         };
-        Self { kind, from, count: FIRST_PAGE_ELEMENTS }
+        Self { kind, from, count }
     }
 
     pub(super) fn command(&self, key: &RedisKey) -> Cmd {
@@ -129,8 +143,13 @@ impl RedisPage {
     }
 
     /// Returns how many elements of this page's average size fit into the next reply.
-    pub(super) fn next_count(&self) -> usize {
-        let fitting = REDIS_FETCH_BYTES * self.elements.len().max(1) / self.bytes().max(1);
+    pub(super) fn next_count(&self, reply_size: ReplySize) -> usize {
+        let count = self.elements.len().max(1);
+        let mut fitting = reply_size.bytes() * count / self.bytes().max(1);
+        if reply_size.is_reduced() {
+            // A few elements say little about the size of the others.
+            fitting = fitting.min(count * PAGE_GROWTH_MAX);
+        }
         fitting.clamp(1, REDIS_PAGE_ELEMENTS_MAX)
     }
 }

@@ -37,7 +37,7 @@ impl KeySelection {
 
 /// Returns the stored key, or the reason why there is none.
 pub(super) fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<NamedKey, String> {
-    let (database, prefix) = destination(source, selection).ok_or_else(|| {
+    let (database, prefix) = destination(source.database, selection).ok_or_else(|| {
         format!("cannot be stored, because kvstore has {REDIS_DATABASES} databases")
     })?;
 
@@ -60,15 +60,15 @@ pub(super) fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<
 
 /// Returns the database in which a key is stored and the text to put before its name, or `None` if
 /// kvstore has no such database.
-fn destination<'a>(source: &RedisKey, selection: &'a KeySelection) -> Option<(u8, &'a str)> {
+pub(super) fn destination(database: u64, selection: &KeySelection) -> Option<(u8, &str)> {
     let prefix = selection.prefix.as_str();
-    if source.database == selection.moved_database
+    if database == selection.moved_database
         && let Some(destination) = split_explicit_database(prefix)
     {
         return Some(destination);
     }
 
-    let database = u8::try_from(source.database).ok()?;
+    let database = u8::try_from(database).ok()?;
     (database < REDIS_DATABASES).then_some((database, prefix))
 }
 

@@ -1,9 +1,10 @@
 //! Connects to a running Redis server, lists its keys with `SCAN` and copies them. An import only
 //! sends commands that read, so a user with the ACL categories `@read` and `@connection` is enough.
-//! Only the function libraries need more, namely `FUNCTION LIST`.
+//! The function libraries also need `FUNCTION LIST`, and following the server needs `INFO`.
 //!
-//! `RedisConnection::run` returns two nested results. The outer error is a failed connection. The
-//! inner error is the message with which Redis rejected the command, which is often tolerated.
+//! `RedisConnection::run` returns two nested results. The outer error is an unavailable server. The
+//! inner error is the message with which Redis rejected the command. It may only lead to a slower check,
+//! a reported loss or a failure, unless it shows that the server lacks the feature.
 
 use std::{
     sync::{
@@ -13,29 +14,34 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use redis::{Value, cmd};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     compatibility,
-    connect::RedisLogin,
-    connection::RedisConnection,
+    connection::{OwnedSlots, RedisConnection, RedisLogin},
     databases::SourceDatabases,
     expiry_mode::ExpiryMode,
     field_deadlines::FieldDeadlines,
     key_copy::KeyCopy,
-    missing_keys::report_missing_keys,
-    server_info::{ServerInfo, check_server_is_usable},
+    missing_keys::is_cluster_node,
+    server_history::ServerHistory,
+    server_info::ServerInfo,
     tracking::{ChangeTracker, ReportedChanges},
     visitor::RedisKey,
     writer::RedisWriter,
 };
-use crate::{import::batcher::Batcher, limits::REDIS_KEYS_PER_PAGE};
+use crate::import::batcher::Batcher;
 
 const NO_TRACKING: &str = "--follow needs client tracking, which this server or user lacks. It \
     requires Redis 6 or later, no proxy, and the ACL category @connection. Stop the programs that \
     write to Redis, and import without --follow";
+const NO_CHANGE_CHECK: &str = "the import needs client tracking to notice changes, which this \
+    server or user lacks. Allow the Redis user the ACL category @connection, or stop the programs \
+    that write to Redis and use --allow-changes";
+const NO_INFO: &str = "--follow needs INFO to notice a restart or SWAPDB; allow the Redis user to \
+    run INFO, or stop the programs that write to Redis and import without --follow";
 
 /// What an import does about the writes that Redis receives while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +61,9 @@ pub(crate) struct RedisSource {
     pub(super) info: ServerInfo,
     pub(super) databases: SourceDatabases,
     pub(super) expiry_mode: ExpiryMode,
+    /// The slots of a Redis Cluster node.
+    pub(super) slots: Option<OwnedSlots>,
+    history: Option<ServerHistory>,
     field_deadlines: FieldDeadlines,
     tracker: Option<ChangeTracker>,
     login: RedisLogin,
@@ -84,20 +93,30 @@ impl RedisSource {
     ) -> anyhow::Result<Self> {
         let mut connection = RedisConnection::open(&login, None)?;
         let ping_error = connection.run::<Value>(&cmd("PING"))?.err().unwrap_or_default();
+        ensure!(
+            !ping_error.starts_with("NOAUTH"),
+            "Redis requires a password; set the variable REDISCLI_AUTH to it"
+        );
 
         // Tracking starts before INFO lists the databases, so that no write falls in between.
         let tracker = (changes != SourceChanges::Ignore)
             .then(|| ChangeTracker::start(&login, pattern.clone()))
             .transpose();
-        let info = read_info(&mut connection)?;
-        check_server_is_usable(&ping_error, &info)?;
+        let info = ServerInfo::read(&mut connection)?;
+        let history = ServerHistory::start(&mut connection, &info)?;
+        let is_cluster = is_cluster_node(&mut connection, &info)?;
+        let slots = is_cluster.then(|| OwnedSlots::read(&mut connection)).transpose()?;
 
         let expiry_mode = ExpiryMode::detect(&mut connection)?;
-        let field_deadlines =
-            FieldDeadlines::detect(&mut connection, info.exact_keyspace(), expiry_mode)?;
+        let field_deadlines = FieldDeadlines::detect(&mut connection, &info, expiry_mode)?;
         let (tracker, databases) = match changes {
             SourceChanges::Follow { .. } => {
-                (tracker.context(NO_TRACKING)?, SourceDatabases::find_all(&mut connection)?)
+                let tracker = tracker.context(NO_TRACKING)?;
+                ensure!(history.is_some(), NO_INFO);
+                (tracker, SourceDatabases::find_all(&mut connection)?)
+            }
+            SourceChanges::Detect if info.has_greeting() => {
+                (tracker.context(NO_CHANGE_CHECK)?, SourceDatabases::find(&mut connection, &info)?)
             }
             SourceChanges::Ignore | SourceChanges::Detect => {
                 (tracker.unwrap_or_default(), SourceDatabases::find(&mut connection, &info)?)
@@ -110,6 +129,8 @@ impl RedisSource {
             info,
             databases,
             expiry_mode,
+            slots,
+            history,
             field_deadlines,
             tracker,
             login,
@@ -124,21 +145,32 @@ impl RedisSource {
         })
     }
 
-    /// Replaces the connections, and keeps what the import shares with its other threads.
+    /// Replaces the connection, and starts tracking again if it was lost. The caller must then call
+    /// [`Self::review_history`] before it reads a key.
     pub(super) fn reconnect(&mut self) -> anyhow::Result<()> {
-        *self = Self {
-            finish: self.finish.clone(),
-            missed_change: Arc::clone(&self.missed_change),
-            keys_seen: Arc::clone(&self.keys_seen),
-            bytes_read: Arc::clone(&self.bytes_read),
-            ..Self::connect(self.login.clone(), self.pattern.clone(), self.changes)?
-        };
+        self.connection = RedisConnection::open(&self.login, None)?;
+        self.connection.run::<Value>(&cmd("PING"))?.map_err(anyhow::Error::msg)?;
+        if self.tracker.is_none() {
+            self.tracker = Some(ChangeTracker::start(&self.login, self.pattern.clone())?);
+        }
         Ok(())
     }
 
-    pub(super) fn refresh_info(&mut self) -> anyhow::Result<()> {
-        self.info = read_info(&mut self.connection)?;
-        Ok(())
+    /// Reads INFO again. See [`ServerHistory::advance`].
+    pub(super) fn review_history(&mut self) -> anyhow::Result<bool> {
+        self.info.refresh(&mut self.connection)?;
+        let Some(history) = &mut self.history else { return Ok(false) };
+        history.advance(&mut self.connection, &self.info)
+    }
+
+    pub(super) fn evicted_keys(&self) -> u64 {
+        self.history.as_ref().map_or(0, ServerHistory::evicted_keys)
+    }
+
+    /// Fails if the server is a cluster node whose slots have changed.
+    pub(super) fn check_slots(&mut self) -> anyhow::Result<()> {
+        let Some(slots) = &self.slots else { return Ok(()) };
+        slots.check_unchanged(&mut self.connection)
     }
 
     pub(crate) const fn is_followed(&self) -> bool {
@@ -151,7 +183,11 @@ impl RedisSource {
 
     /// See [`ChangeTracker::take`].
     pub(super) fn take_changes(&mut self) -> anyhow::Result<ReportedChanges> {
-        self.tracker.as_mut().context("the server is not tracked")?.take()
+        let changes = self.tracker.as_mut().context("the server is not tracked")?.take();
+        if changes.is_err() {
+            self.tracker = None;
+        }
+        changes
     }
 
     /// In a dry run, names the commands that the server has served and that kvstore lacks.
@@ -166,10 +202,6 @@ impl RedisSource {
         Ok(())
     }
 
-    pub(super) fn report_missing_keys(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
-        report_missing_keys(&mut self.connection, &self.info, &self.databases, batcher)
-    }
-
     pub(super) fn select(&mut self, database: u64) -> anyhow::Result<()> {
         self.databases.select_if_needed(&mut self.connection, database)
     }
@@ -182,11 +214,33 @@ impl RedisSource {
     /// Returns the next cursor and one page of names from the selected database.
     pub(super) fn scan(&mut self, cursor: u64) -> anyhow::Result<(u64, Vec<Vec<u8>>)> {
         let mut command = cmd("SCAN");
-        command.arg(cursor).arg("COUNT").arg(REDIS_KEYS_PER_PAGE);
+        command.arg(cursor).arg("COUNT").arg(self.keys_per_page());
         if let Some(pattern) = &self.pattern {
             command.arg("MATCH").arg(pattern);
         }
         self.connection.run(&command)?.map_err(|error| scan_error(&error))
+    }
+
+    /// Selects a database, and passes its names to `visit`.
+    pub(super) fn for_each_page(
+        &mut self,
+        database: u64,
+        mut visit: impl FnMut(&mut Self, Vec<Vec<u8>>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.select(database)?;
+        let mut cursor = 0;
+        loop {
+            let (next_cursor, names) = self.scan(cursor)?;
+            visit(self, names)?;
+            if next_cursor == 0 {
+                return Ok(());
+            }
+            cursor = next_cursor;
+        }
+    }
+
+    pub(super) fn keys_per_page(&self) -> usize {
+        self.connection.reply_size.keys_per_page()
     }
 
     /// Counts scanned keys for the progress report.
@@ -231,10 +285,6 @@ impl RedisSource {
             )
         })
     }
-}
-
-fn read_info(connection: &mut RedisConnection) -> anyhow::Result<ServerInfo> {
-    Ok(ServerInfo(connection.run(&cmd("INFO"))?.unwrap_or_default()))
 }
 
 fn scan_error(error: &str) -> anyhow::Error {

@@ -1,34 +1,115 @@
-//! The reply of a Redis server to INFO, and the facts that an import takes from it.
+//! The replies of a Redis server to HELLO and INFO, and the facts that an import takes from them.
 
-use anyhow::ensure;
+use std::collections::HashMap;
 
-use super::connect::SENTINEL_HINT;
+use anyhow::{bail, ensure};
+use redis::{Value, cmd};
 
-/// The field of INFO that only a kvstore server has.
-const KVSTORE_FIELD: &str = "kvstore_version:";
+use super::connection::{RedisConnection, ReplySize, SENTINEL_HINT, parse_reply};
 
-/// The text of the reply, which is empty if the user is not allowed to run INFO.
-pub(super) struct ServerInfo(pub(super) String);
+/// The latest major and minor versions whose kinds of data the import knows.
+const NEWEST_KNOWN_VERSIONS: [(&str, (u32, u32)); 2] = [("redis", (8, 12)), ("valkey", (9, 2))];
+
+pub(super) struct ServerInfo {
+    /// The text fields of HELLO, which every user may run. A server before Redis 6 has none.
+    greeting: HashMap<String, String>,
+    /// The reply to INFO, which is empty if the user may not run it.
+    text: String,
+}
 
 impl ServerInfo {
+    pub(super) fn read(connection: &mut RedisConnection) -> anyhow::Result<Self> {
+        let greeting = match connection.run::<HashMap<String, Value>>(cmd("HELLO").arg(2))? {
+            Ok(fields) => fields,
+            Err(error) if error.starts_with("ERR unknown command") => HashMap::new(),
+            Err(error) => bail!("Redis has rejected HELLO ({error}); import an RDB file"),
+        };
+        let greeting = greeting
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, parse_reply(Some(value)).ok()?)))
+            .collect();
+
+        let mut info = Self { greeting, text: String::new() };
+        info.refresh(connection)?;
+        ensure!(info.mode() != Some("sentinel"), "the server is a Redis Sentinel; {SENTINEL_HINT}");
+        Ok(info)
+    }
+
+    /// Reads INFO again, and adapts the replies of the connection to the free memory. Fails if the server
+    /// has answered before and now refuses.
+    pub(super) fn refresh(&mut self, connection: &mut RedisConnection) -> anyhow::Result<()> {
+        match connection.run(&cmd("INFO"))? {
+            Ok(text) => self.text = text,
+            Err(error) => ensure!(!self.is_available(), "Redis has rejected INFO: {error}"),
+        }
+
+        connection.reply_size = match (self.number("maxmemory"), self.number("used_memory")) {
+            (Some(0), _) => ReplySize::FULL,
+            (Some(limit), Some(used)) => ReplySize::for_free_memory(limit.saturating_sub(used)),
+            _ => ReplySize::UNKNOWN,
+        };
+        Ok(())
+    }
+
     pub(super) const fn is_available(&self) -> bool {
-        !self.0.is_empty()
+        !self.text.is_empty()
+    }
+
+    /// Returns whether the server has HELLO, which came with client tracking in Redis 6.
+    pub(super) fn has_greeting(&self) -> bool {
+        !self.greeting.is_empty()
     }
 
     pub(super) fn is_kvstore(&self) -> bool {
-        self.0.contains(KVSTORE_FIELD)
+        self.field("kvstore_version").is_some()
+    }
+
+    /// Returns `standalone`, `cluster` or `sentinel`.
+    pub(super) fn mode(&self) -> Option<&str> {
+        self.greeted("mode").or(self.field("redis_mode")).or(self.field("server_mode"))
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.greeted("role") == Some("replica")
     }
 
     /// Names the server if it has its own commands for members that expire.
     pub(super) fn fork_with_member_expiries(&self) -> Option<&'static str> {
-        if self.has_field("# KeyDB") {
+        if self.text.lines().any(|line| line.trim() == "# KeyDB") {
             return Some("KeyDB");
         }
-        self.0.lines().any(|line| line.starts_with("dragonfly_version:")).then_some("Dragonfly")
+        self.greeted("dragonfly_version").or(self.field("dragonfly_version")).map(|_| "Dragonfly")
     }
 
-    pub(super) fn has_field(&self, field: &str) -> bool {
-        self.0.lines().any(|line| line.trim() == field)
+    /// Returns a warning if the server may have kinds of data that the import does not ask for.
+    pub(super) fn version_warning(&self) -> Option<String> {
+        let (server, version) = (self.greeted("server")?, self.greeted("version")?);
+        let (_, newest) = NEWEST_KNOWN_VERSIONS.iter().find(|(name, _)| *name == server)?;
+
+        let mut numbers = version.split('.').map_while(|number| number.parse().ok());
+        let is_newer = (numbers.next()?, numbers.next()?) > *newest;
+        is_newer.then(|| {
+            format!(
+                "{server} {} is newer than this kvstore, which does not copy the features that were \
+                 added after version {}.{}",
+                version.escape_debug(),
+                newest.0,
+                newest.1
+            )
+        })
+    }
+
+    fn greeted(&self, name: &str) -> Option<&str> {
+        self.greeting.get(name).map(String::as_str)
+    }
+
+    /// Returns the value of a field of INFO.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.field(name)?.parse().ok()
     }
 
     /// Returns the Keyspace section. Returns `None` for kvstore, whose counts can be outdated.
@@ -36,32 +117,16 @@ impl ServerInfo {
         if self.is_kvstore() {
             return None;
         }
-        let (_, keyspace) = self.0.split_once("# Keyspace")?;
+        let (_, keyspace) = self.text.split_once("# Keyspace")?;
         Some(keyspace)
     }
 
     pub(super) fn databases_with_keys(&self) -> impl Iterator<Item = u64> {
-        self.0.lines().filter_map(|line| {
+        self.text.lines().filter_map(|line| {
             let (database, _) = line.strip_prefix("db")?.split_once(":keys=")?;
             database.parse().ok()
         })
     }
-}
-
-pub(super) fn check_server_is_usable(ping_error: &str, info: &ServerInfo) -> anyhow::Result<()> {
-    ensure!(
-        !ping_error.starts_with("NOAUTH"),
-        "Redis requires a password; set the variable REDISCLI_AUTH to it"
-    );
-    ensure!(
-        !ping_error.starts_with("LOADING") && !info.has_field("loading:1"),
-        "Redis is still loading its data; wait, and run the import again"
-    );
-    ensure!(
-        !info.has_field("redis_mode:sentinel") && !info.has_field("server_mode:sentinel"),
-        "the server is a Redis Sentinel; {SENTINEL_HINT}"
-    );
-    Ok(())
 }
 
 #[cfg(test)]
@@ -75,7 +140,8 @@ mod tests {
             ("redis_version:7.4.0\r\ndragonfly_version:df-v1.30.0\r\n", Some("Dragonfly")),
             ("redis_version:7.4.0\r\n", None),
         ] {
-            assert_eq!(ServerInfo(text.to_owned()).fork_with_member_expiries(), name);
+            let info = ServerInfo { greeting: HashMap::new(), text: text.to_owned() };
+            assert_eq!(info.fork_with_member_expiries(), name);
         }
     }
 }

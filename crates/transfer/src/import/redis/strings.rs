@@ -7,7 +7,7 @@ use super::{
     key_copy::{KeyCopy, KeyPresence},
     visitor::{RedisKey, RedisVisitor},
 };
-use crate::limits::{IMPORT_LINE_BYTES_MAX, REDIS_FETCH_BYTES};
+use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 impl KeyCopy<'_, '_> {
     /// Copies the keys that hold strings, and returns the keys that still need to be copied. It
@@ -34,7 +34,7 @@ impl KeyCopy<'_, '_> {
                 continue;
             }
 
-            if string_bytes + length > REDIS_FETCH_BYTES {
+            if string_bytes + length > self.connection.reply_size.bytes() {
                 uncopied.extend(self.copy_with_mget(std::mem::take(&mut strings))?);
                 string_bytes = 0;
             }

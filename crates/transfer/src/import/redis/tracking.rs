@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow};
 use foldhash::HashSet;
 use kvstore_types::glob;
 use parking_lot::Mutex;
-use redis::{PushInfo, PushKind, Value, aio::SendError, cmd};
+use redis::{PushInfo, PushKind, Value, aio::SendError, cmd, pipe};
 
-use super::{connect::RedisLogin, connection::RedisConnection};
+use super::connection::{RedisConnection, RedisLogin};
 use crate::limits::{REDIS_CHANGED_NAME_OVERHEAD_BYTES, REDIS_CHANGED_NAMES_BYTES_MAX};
 
 /// What tracking has reported. A name may belong to any database, and its key may only have expired.
@@ -73,7 +73,6 @@ impl ChangeTracker {
         let mut connection = RedisConnection::open(login, Some(Arc::new(collect)))?;
         let tracking = connection.run::<Value>(cmd("CLIENT").arg(&["TRACKING", "ON", "BCAST"]))?;
         tracking.map_err(|error| anyhow!("{}", error.trim_end()))?;
-        connection.keep_alive();
         Ok(Self { connection, changes })
     }
 
@@ -86,8 +85,7 @@ impl ChangeTracker {
         // reply follows the names of a write that has just been acknowledged.
         for _ in 0..2 {
             // A rejected PING is a reply as well.
-            let _reply =
-                self.connection.run::<Value>(&cmd("PING")).context("tracking has ended")?;
+            self.connection.exchange(pipe().cmd("PING")).context("tracking has ended")?;
         }
         Ok(std::mem::take(&mut *self.changes.lock()))
     }

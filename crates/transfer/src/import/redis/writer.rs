@@ -8,13 +8,15 @@
 use std::mem::take;
 
 use anyhow::{Context, ensure};
+use foldhash::HashSet;
 use kvstore_storage::{Clock, SystemClock};
-use kvstore_types::{CollectionKind, GroupRecord, Timestamp, Ttl};
+use kvstore_types::{CollectionKind, GroupRecord, Key, Timestamp, Ttl};
 
 use super::{
     elements::inline_value,
-    fingerprint::{Fingerprint, KeyReading, KeyState},
+    fingerprint::{Fingerprint, KeyReading, KeyState, key_hash},
     item_json::{ItemValue, TargetKey, write_deletion, write_item},
+    ledger::Ledger,
     member_expiries::{MemberDeadlines, MemberExpiries},
     open_collection::OpenCollection,
     selection::{KeySelection, stored_key},
@@ -31,6 +33,8 @@ use crate::{
     },
 };
 
+pub(super) const HAS_MEMBER_TTLS: &str =
+    "has members with expiry times, which kvstore supports only in hashes";
 const FIELD_TTLS_CLAMPED: &str =
     "had fields with an expiry time after 4199-11-24, which will expire on that day";
 
@@ -61,8 +65,10 @@ pub(super) struct RedisWriter<'a> {
     collection: Option<OpenCollection>,
     json: Vec<u8>,
     recording: Option<Recording>,
-    /// If this is set, a larger string is skipped instead of being rejected by the server.
-    pub(super) value_bytes_max: Option<u64>,
+    /// If this is set, each write requires the revision that the ledger has. It needs a recording.
+    ledger: Option<&'a mut Ledger>,
+    /// If this is set, it collects the [hash](key_hash) of each stored key.
+    pub(super) key_hashes: Option<HashSet<u64>>,
 }
 
 impl<'a> RedisWriter<'a> {
@@ -76,7 +82,8 @@ impl<'a> RedisWriter<'a> {
             collection: None,
             json: Vec::new(),
             recording: None,
-            value_bytes_max: None,
+            ledger: None,
+            key_hashes: None,
         }
     }
 
@@ -85,22 +92,68 @@ impl<'a> RedisWriter<'a> {
         Self { recording: Some(Recording { skips, readings: Vec::new(), open: None }), ..self }
     }
 
+    /// Makes the writer replace and delete only the revisions that `ledger` has.
+    pub(super) fn conditional(self, ledger: &'a mut Ledger) -> Self {
+        Self { ledger: Some(ledger), ..self.recording(Skips::Deferred) }
+    }
+
     /// Returns the readings since the last call. A collection that an error has interrupted counts as
     /// stored if a part of it was sent.
     pub(super) fn take_readings(&mut self) -> Vec<KeyReading> {
-        if self.collection.take().is_some_and(|collection| collection.has_sent()) {
+        if let Some(collection) = self.collection.take()
+            && collection.has_sent()
+        {
+            self.record_partial_write(&collection);
             self.record_collection();
             self.batcher.end_collection();
         }
         self.recording.as_mut().map(|recording| take(&mut recording.readings)).unwrap_or_default()
     }
 
-    /// Deletes the copy of a key.
+    /// Deletes the copy of a key, if the ledger has one.
     pub(super) fn delete(&mut self, database: u64, name: &[u8]) -> anyhow::Result<()> {
         let source = RedisKey { database, name: name.to_vec(), expires_at_millis: None };
-        let target = stored_key(&source, self.selection).map_err(anyhow::Error::msg)?;
-        write_deletion(&target.key, &mut self.json)?;
-        self.batcher.push(SourceRecord::from_entry(ParsedLine::item(target.key, &self.json)))
+        // A name without a stored key has never been copied.
+        let Ok(target) = stored_key(&source, self.selection) else { return Ok(()) };
+        self.delete_stored(target.key)
+    }
+
+    pub(super) fn delete_stored(&mut self, key: Key) -> anyhow::Result<()> {
+        self.wait_for_earlier_write(&key)?;
+        let now_millis = self.now_millis();
+        let revision =
+            self.ledger.as_mut().and_then(|ledger| ledger.start_deletion(&key, now_millis));
+        let Some(revision) = revision else { return Ok(()) };
+
+        write_deletion(&key, revision, &mut self.json)?;
+        self.batcher.push(SourceRecord::from_entry(ParsedLine::item(key, &self.json)))
+    }
+
+    /// The condition of a write needs the revision of the key's previous write.
+    fn wait_for_earlier_write(&mut self, key: &Key) -> anyhow::Result<()> {
+        if let Some(ledger) = &mut self.ledger
+            && ledger.is_pending(key)
+        {
+            self.batcher.wait_until_stored()?;
+            ledger.take_receipts();
+        }
+        Ok(())
+    }
+
+    /// Tells the ledger that the latest reading is being written to `target`.
+    fn record_write(&mut self, target: &TargetKey) {
+        let reading = self.recording.as_ref().and_then(|recording| recording.readings.last());
+        if let (Some(ledger), Some(reading)) = (&mut self.ledger, reading)
+            && let Some(fingerprint) = reading.state.fingerprint()
+        {
+            ledger.start_copy(target, reading.key.expires_at_millis, fingerprint);
+        }
+    }
+
+    fn record_partial_write(&mut self, collection: &OpenCollection) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.start_part(&collection.target, collection.kind);
+        }
     }
 
     fn record(&mut self, key: &RedisKey, state: impl FnOnce() -> KeyState) {
@@ -185,6 +238,7 @@ impl<'a> RedisWriter<'a> {
         }
 
         // After the restart, this append replaces the key with no elements, which deletes the key.
+        self.record_partial_write(&collection);
         collection.send_buffered(self.batcher)?;
         self.batcher.end_collection();
 
@@ -195,6 +249,9 @@ impl<'a> RedisWriter<'a> {
     }
 
     pub(super) fn push(&mut self, parsed: ParsedLine<'_>) -> anyhow::Result<()> {
+        if let (Some(hashes), ParsedLine::Item { key, .. }) = (&mut self.key_hashes, &parsed) {
+            hashes.insert(key_hash(key));
+        }
         self.batcher.push(SourceRecord::from_entry(parsed))
     }
 
@@ -212,6 +269,7 @@ impl<'a> RedisWriter<'a> {
             }
         };
 
+        self.wait_for_earlier_write(&key)?;
         if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
             self.record(source, || KeyState::Expired);
             self.push(ParsedLine::Expired { key })?;
@@ -221,7 +279,11 @@ impl<'a> RedisWriter<'a> {
         let expiry = source
             .expires_at_millis
             .map(|at| Ttl::until(Timestamp::from_micros(at.saturating_mul(1_000))));
-        Ok(Some(TargetKey { key, redis_name, expiry }))
+        if let Some(hashes) = &mut self.key_hashes {
+            hashes.insert(key_hash(&key));
+        }
+        let condition = self.ledger.as_ref().map(|ledger| ledger.condition(&key));
+        Ok(Some(TargetKey { key, redis_name, expiry, condition }))
     }
 
     /// Gives a field its deadline from `deadlines`. Returns `None` for any other member that has
@@ -242,6 +304,7 @@ impl<'a> RedisWriter<'a> {
     }
 
     fn push_item(&mut self, target: TargetKey, value: ItemValue<'_>) -> anyhow::Result<()> {
+        self.record_write(&target);
         write_item(&target, value, &mut self.json)?;
         let item = ParsedLine::item(target.key, &self.json);
         self.batcher.push(SourceRecord::from_entry(item))
@@ -250,12 +313,6 @@ impl<'a> RedisWriter<'a> {
 
 impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
-        if let Some(limit) = self.value_bytes_max.filter(|limit| value.len() as u64 > *limit) {
-            let bytes = value.len();
-            let reason = format!("has {bytes} bytes, but kvstore's --max-value-bytes is {limit}");
-            return self.unsupported(key, &reason);
-        }
-
         let Some(target) = self.target(key)? else { return Ok(()) };
         self.record(key, || {
             let mut fingerprint = Fingerprint::new(key, None);
@@ -271,8 +328,7 @@ impl RedisVisitor for RedisWriter<'_> {
 
         let has_member_ttls = self.deadlines.values().any(|at| *at > self.now_millis());
         if has_member_ttls && kind != CollectionKind::Hash {
-            let reason = "has members with expiry times, which kvstore supports only in hashes";
-            return self.unsupported(key, reason);
+            return self.unsupported(key, HAS_MEMBER_TTLS);
         }
 
         self.collection = Some(OpenCollection::new(target, kind));
@@ -297,6 +353,9 @@ impl RedisVisitor for RedisWriter<'_> {
     }
 
     fn group_record(&mut self, record: GroupRecord) -> anyhow::Result<()> {
+        if let Some(fingerprint) = self.open_fingerprint() {
+            fingerprint.groups.add_record(&record);
+        }
         let Some(collection) = &mut self.collection else { return Ok(()) };
         collection.add_group_record(record, self.batcher)
     }
@@ -312,10 +371,12 @@ impl RedisVisitor for RedisWriter<'_> {
             && let Some(fingerprint) = self.open_fingerprint()
         {
             fingerprint.add(last_id);
+            fingerprint.groups.add_trailer(trailer);
         }
 
         if !collection.fits_in_one_entry() {
             self.record_collection();
+            self.record_write(&collection.target);
             collection.send_last(trailer, self.batcher)?;
             self.batcher.end_collection();
             return Ok(());

@@ -30,7 +30,8 @@ use crate::{
 /// The request number of the first append for a line.
 const FIRST_REQUEST_NUMBER: usize = 0;
 const BAD_REQUEST: u16 = 400;
-const EVICTED: &str = "the cache evicted it before it was complete; raise --cache-max-mb";
+pub(super) const EVICTED: &str =
+    "the cache evicted it before it was complete; raise --cache-max-mb";
 
 /// One line of a collection while it is sent.
 #[derive(Default)]
@@ -119,7 +120,7 @@ async fn append(
 
         match sender.send_with_retries(|| append_array(&target, elements, &options, progress)).await
         {
-            Delivery::Applied => {}
+            Delivery::Applied(_) => {}
             Delivery::Stopped => return Err(SendError::Stopped),
             Delivery::Failed(error) => return Err(SendError::Server(error, batch.lines.clone())),
         }

@@ -3,14 +3,15 @@
 //! - If the part is too large, its halves are sent in order.
 //! - If the server rejects some items, it stores none of the part. With `--skip-invalid`, the part
 //!   is sent again without those items. A restore (`--with-metadata`) first returns them to the
-//!   caller to be saved.
+//!   caller to be saved. Conditional items are always sent again without them, and get receipts.
 
 use std::borrow::Cow;
 
-use kvstore_client::EncodedItems;
+use kvstore_client::{ClientError, EncodedItems};
 
 use super::{
     error::SendError,
+    receipts::{Receipt, Receipts, WriteFailure},
     rejection::{RejectedLine, rejected_lines},
     retrying::{Delivery, RetryingSender, SendResult},
 };
@@ -73,6 +74,9 @@ pub(super) async fn send_batch(
         }
     }
 
+    if sender.receipts.is_some() {
+        return Ok(SendResult::default());
+    }
     Ok(SendResult { rejected: all_rejected, needs_resend: false })
 }
 
@@ -104,7 +108,13 @@ async fn send_part(
     let delivery =
         sender.send_with_retries(|| sender.send_items_once(&part.items, idempotency_key)).await;
     let error = match delivery {
-        Delivery::Applied => return Ok(PartOutcome::Stored),
+        Delivery::Applied(revision) => {
+            if let Some(receipts) = &sender.receipts {
+                let receipt = Receipt { revision: revision.flatten(), ..Receipt::default() };
+                part.record(receipts, 0..part.items.len(), &receipt)?;
+            }
+            return Ok(PartOutcome::Stored);
+        }
         Delivery::Stopped => return Err(SendError::Stopped),
         Delivery::Failed(error) => error,
     };
@@ -114,14 +124,23 @@ async fn send_part(
         return Ok(PartOutcome::TooLarge);
     }
 
-    if sender.on_invalid == OnInvalid::Skip {
-        let rejected = rejected_lines(&error, &part.lines);
-        if !rejected.is_empty() {
-            return Ok(PartOutcome::Rejected(rejected));
-        }
+    let rejected = rejected_lines(&error, &part.lines);
+    let may_skip = sender.on_invalid == OnInvalid::Skip || sender.receipts.is_some();
+    if rejected.is_empty() || !may_skip {
+        return Err(SendError::Server(error, part.lines.clone()));
     }
 
-    Err(SendError::Server(error, part.lines.clone()))
+    if let Some(receipts) = &sender.receipts {
+        for RejectedLine { line, reason } in &rejected {
+            let failure = match error {
+                ClientError::ConditionFailed { .. } => WriteFailure::ConditionFailed,
+                _ => WriteFailure::Rejected(reason.clone()),
+            };
+            let receipt = Receipt { failure: Some(failure), ..Receipt::default() };
+            part.record(receipts, part.lines.iter().position(|other| other == line), &receipt)?;
+        }
+    }
+    Ok(PartOutcome::Rejected(rejected))
 }
 
 impl<'a> BatchPart<'a> {
@@ -133,6 +152,16 @@ impl<'a> BatchPart<'a> {
             return whole;
         }
         whole.keep_lines(|line| !skipped_lines.contains(&line))
+    }
+
+    fn record(
+        &self,
+        receipts: &Receipts,
+        indexes: impl IntoIterator<Item = usize>,
+        receipt: &Receipt,
+    ) -> Result<(), SendError> {
+        let result = receipts.set_items(&self.items, indexes, receipt);
+        result.map_err(|error| SendError::Server(error, self.lines.clone()))
     }
 
     /// Returns the line number of the middle item, or `None` if the part is empty.

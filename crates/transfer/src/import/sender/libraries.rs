@@ -28,7 +28,7 @@ pub(super) async fn send_libraries(
         store_libraries(&sender.client, &codes).await.map(|rejected| rejections.set(rejected))
     });
     match delivery.await {
-        Delivery::Applied => {}
+        Delivery::Applied(_) => {}
         Delivery::Stopped => return Err(SendError::Stopped),
         Delivery::Failed(error) => return Err(SendError::Server(error, batch.lines.clone())),
     }

@@ -17,10 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     append::send_append,
+    conditional_append::send_conditional_append,
     error::SendError,
     in_flight::InFlightBatches,
     items::send_batch,
     libraries::send_libraries,
+    receipts::Receipts,
     rejection::{RejectedLine, with_key},
     retrying::{RetryingSender, SendResult},
     stored_prefix::StoredPrefix,
@@ -95,6 +97,7 @@ impl BatchSender {
         state: ImportState,
         file: Option<ResumeFile>,
         progress: Box<dyn ProgressReporter>,
+        receipts: Option<Arc<Receipts>>,
     ) -> Self {
         let restores_metadata = state.restores_metadata();
         let sender = RetryingSender::new(
@@ -103,6 +106,7 @@ impl BatchSender {
             on_invalid,
             state.idempotency_prefix.clone(),
             restores_metadata.then_some(state.applied_revision),
+            receipts,
         );
 
         Self {
@@ -202,6 +206,9 @@ impl BatchSender {
 
         self.tasks.spawn(async move {
             let result = match (&batch.append, plan) {
+                (Some(request), _) if let Some(receipts) = &sender.receipts => {
+                    send_conditional_append(&sender, receipts, &batch, request).await
+                }
                 (Some(request), Some(plan)) => send_append(&sender, &batch, request, plan).await,
                 _ if !batch.libraries.is_empty() => send_libraries(&sender, &batch).await,
                 _ => send_batch(&sender, &batch, &skipped_lines).await,

@@ -37,7 +37,10 @@ pub(super) fn rejected_lines(error: &ClientError, lines: &[u64]) -> Vec<Rejected
 /// Returns the index and error message of each rejected item, or `None` if the error is not only
 /// about individual items.
 pub(super) fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
-    let ClientError::Refused { problem } = error else { return None };
+    let (ClientError::Refused { problem } | ClientError::ConditionFailed { problem, .. }) = error
+    else {
+        return None;
+    };
 
     let mut item_errors = Vec::new();
     for item_error in &problem.errors {

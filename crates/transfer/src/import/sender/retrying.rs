@@ -4,7 +4,10 @@
 //! A *restore* is an import with `--with-metadata`. Its items are sent with the store's last
 //! applied revision as a precondition. All other requests are sent with an idempotency key.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use kvstore_client::{Backoff, Client, ClientError, EncodedItems, WriteOutcome};
 use kvstore_types::{IdempotencyKey, Revision};
@@ -14,7 +17,7 @@ use crate::{
     fitting::{ItemsRequest, is_idempotency_mismatch, send_items},
     import::{
         batch::{ImportBatch, OnInvalid},
-        sender::rejection::RejectedLine,
+        sender::{receipts::Receipts, rejection::RejectedLine},
     },
     retry::OutageTracker,
 };
@@ -32,6 +35,8 @@ pub(super) struct RetryingSender {
     /// For a restore, the revision from the last response, which the next request must include. It
     /// is `None` for any other import.
     applied_revision: Option<AtomicU64>,
+    /// Set if the writes are conditional.
+    pub(super) receipts: Option<Arc<Receipts>>,
     /// Cancels any wait between retries.
     pub(super) stop: CancellationToken,
 }
@@ -47,8 +52,9 @@ pub(super) struct SendResult {
 }
 
 /// The outcome of a request after all retries.
-pub(super) enum Delivery {
-    Applied,
+pub(super) enum Delivery<T> {
+    /// The response is missing if an interrupted import has applied the request.
+    Applied(Option<T>),
     Failed(ClientError),
     /// The import was stopped while it was waiting to retry.
     Stopped,
@@ -61,6 +67,7 @@ impl RetryingSender {
         on_invalid: OnInvalid,
         idempotency_prefix: String,
         applied_revision: Option<u64>,
+        receipts: Option<Arc<Receipts>>,
     ) -> Self {
         Self {
             client,
@@ -68,6 +75,7 @@ impl RetryingSender {
             on_invalid,
             idempotency_prefix,
             applied_revision: applied_revision.map(AtomicU64::new),
+            receipts,
             stop: CancellationToken::new(),
         }
     }
@@ -93,7 +101,7 @@ impl RetryingSender {
     }
 
     /// Sends a request, and retries it while the server is unavailable.
-    pub(super) async fn send_with_retries<T, F>(&self, send: impl Fn() -> F) -> Delivery
+    pub(super) async fn send_with_retries<T, F>(&self, send: impl Fn() -> F) -> Delivery<T>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -102,9 +110,9 @@ impl RetryingSender {
 
         loop {
             let error = match send().await {
-                Ok(_) => {
+                Ok(response) => {
                     self.outage.record_success();
-                    return Delivery::Applied;
+                    return Delivery::Applied(Some(response));
                 }
                 Err(error) => error,
             };
@@ -128,7 +136,7 @@ impl RetryingSender {
         &self,
         items: &EncodedItems,
         key: &str,
-    ) -> Result<(), ClientError> {
+    ) -> Result<Option<Revision>, ClientError> {
         let key = parse_key(key)?;
         let request = match self.applied_revision() {
             Some(revision) => ItemsRequest::Restore(Revision(revision)),
@@ -141,11 +149,11 @@ impl RetryingSender {
         {
             applied_revision.store(revision.0, Ordering::Release);
         }
-        Ok(())
+        Ok(revision)
     }
 }
 
-impl Delivery {
+impl<T> Delivery<T> {
     fn after_last_attempt(
         last_error: ClientError,
         unknown_outcome_error: Option<ClientError>,
@@ -158,7 +166,7 @@ impl Delivery {
 
         // A mismatch means that the request was applied before the import was resumed. Its body
         // differs because entries have expired since then, but the stored entries are correct.
-        if is_idempotency_mismatch(&error) { Self::Applied } else { Self::Failed(error) }
+        if is_idempotency_mismatch(&error) { Self::Applied(None) } else { Self::Failed(error) }
     }
 }
 

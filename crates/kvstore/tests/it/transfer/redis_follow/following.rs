@@ -9,9 +9,8 @@ use kvstore_testkit::{Proxy, RedisServer, Signal};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    Move, kill_tracker,
+    Move, documented_url, kill_tracker,
     relay::{AFTER_COPY, Relay},
-    restricted_url,
 };
 use crate::{
     support::{
@@ -53,9 +52,9 @@ const WRITES: [&str; 24] = [
 ];
 
 /// Sends random writes until `stop` is set, and at least `count` of them.
-fn write_randomly(port: u16, count: usize, stop: &AtomicBool) {
+pub(super) fn write_randomly(port: u16, seed: u64, count: usize, stop: &AtomicBool) {
     let mut wire = RespClient::connect_to_port(port);
-    let mut random = StdRng::seed_from_u64(seed());
+    let mut random = StdRng::seed_from_u64(seed);
     for sent in 0.. {
         if sent >= count && stop.load(Ordering::Relaxed) {
             return;
@@ -67,7 +66,7 @@ fn write_randomly(port: u16, count: usize, stop: &AtomicBool) {
 }
 
 /// Returns the last delivered ID and the pending entries of each random stream.
-fn consumer_groups(wire: &mut RespClient) -> Vec<String> {
+pub(super) fn consumer_groups(wire: &mut RespClient) -> Vec<String> {
     let mut groups = Vec::new();
     for (database, number) in [0, 1, 3].into_iter().flat_map(|db| (0..60).map(move |n| (db, n))) {
         let info = wire.query(&format!("SELECT {database}; XINFO GROUPS k{number}"));
@@ -85,14 +84,12 @@ fn moves_every_type(redis: RedisServer, has_field_ttls: bool) {
     succeed(&mut servers.source, &format!("SELECT 0; {}", add("list", "queue", 0..3_000)));
     load(&mut servers.source, &library("removed", "return 0"));
 
-    // Without TIME, the import copies remaining TTLs, which are not exact to the millisecond.
-    let url = restricted_url(&servers.redis);
-    succeed(&mut servers.source, "ACL SETUSER mover +time");
+    let url = documented_url(&servers.redis);
 
     let stop = AtomicBool::new(false);
     let port = servers.redis.port();
     let import = thread::scope(|scope| {
-        scope.spawn(|| write_randomly(port, 5_000, &stop));
+        scope.spawn(|| write_randomly(port, seed(), 5_000, &stop));
         let import = servers.follow(&url, &[]);
         stop.store(true, Ordering::Relaxed);
         import
@@ -159,7 +156,7 @@ fn only_copied_keys_are_deleted() {
     let mut servers = Move::from_redis();
     succeed(&mut servers.target, "SET own 1; SELECT 1; SET own 1; SET a own; SELECT 0");
     succeed(&mut servers.source, "SET a 1; SET b 1; SET c 1");
-    let import = servers.follow(&servers.redis.url(), &[]);
+    let import = servers.follow(&servers.redis.url(), &["--keep-extra-keys"]);
 
     succeed(&mut servers.source, "MULTI; SET own 2; DEL own; DEL a; EXEC");
     servers.wait_for("MGET own a b", "[1 nil 1]");
@@ -205,7 +202,7 @@ fn swapped_databases_are_copied_again() {
             let mut servers = Move::from_redis();
             succeed(&mut servers.source, &format!("SET a 1; SET b 1; SELECT 1; {second_database}"));
             let import =
-                servers.follow(&format!("{}{selected}", restricted_url(&servers.redis)), &[]);
+                servers.follow(&format!("{}{selected}", documented_url(&servers.redis)), &[]);
 
             succeed(&mut servers.source, "SWAPDB 0 1");
             import.finish(0);
@@ -261,13 +258,14 @@ fn key_that_cannot_be_copied_counts_only_if_it_remains() {
 #[test]
 fn source_without_tracking_is_refused_before_copying() {
     let mut servers = Move::from_redis();
-    let url = restricted_url(&servers.redis);
+    let url = documented_url(&servers.redis);
     succeed(&mut servers.source, "SET a 1; ACL SETUSER mover -client");
 
     let output = servers.spawn(&url, &["--follow"]).expect_exit(2);
     assert!(output.contains("needs client tracking"), "{output}");
     assert_eq!(servers.target.query("DBSIZE"), ":0");
-    servers.spawn(&url, &[]).expect_exit(0);
+    assert!(servers.spawn(&url, &["--skip-invalid"]).expect_exit(2).contains("--allow-changes"));
+    servers.spawn(&url, &["--allow-changes"]).expect_exit(0);
 }
 
 #[test]
@@ -299,17 +297,6 @@ fn second_signal_aborts_the_last_pass() {
     import.0.signal(Signal::INT).unwrap();
     import.0.wait_for_log("making the last pass").unwrap();
     assert!(import.finish(130).contains("interrupted"));
-}
-
-#[test]
-fn copies_that_kvstore_has_lost_are_made_again() {
-    let mut servers = Move::from_redis();
-    servers.source.fill((0..500).map(|number| format!("key:{number}")));
-    let import = servers.follow(&servers.redis.url(), &[]);
-
-    succeed(&mut servers.target, "FLUSHALL");
-    import.finish(0);
-    assert_eq!(servers.target.query("DBSIZE"), ":500");
 }
 
 #[test]

@@ -1,15 +1,22 @@
 //! Imports from a Redis server that keeps changing.
 
+mod clusters;
+mod extra_keys;
 mod following;
+mod ownership;
+mod random_faults;
 mod relay;
 mod single_copy;
+mod source_facts;
+
+use std::{fs, path::PathBuf, process::Command};
 
 use kvstore_testkit::{ChildProcess, RedisServer, Signal};
-use tempfile::TempDir;
 
 use crate::support::{
-    resp_client::{RespClient, start},
-    running::{ServerProcess, eventually, kvstore},
+    backend::{Backend, TestStorage},
+    resp_client::{LISTEN, RespClient},
+    running::{ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
 /// A source and an empty target.
@@ -18,7 +25,7 @@ struct Move {
     source: RespClient,
     server: ServerProcess,
     target: RespClient,
-    _dir: TempDir,
+    storage: TestStorage,
 }
 
 impl Move {
@@ -31,10 +38,54 @@ impl Move {
     }
 
     fn with_flags(redis: RedisServer, flags: &[&str]) -> Self {
-        let (server, dir) = start(flags);
+        Self::with_backend(redis, Backend::Embedded, flags)
+    }
+
+    fn with_backend(redis: RedisServer, backend: Backend, flags: &[&str]) -> Self {
+        let (server, storage) = backend.start(&[&LISTEN, flags].concat());
         let source = RespClient::connect_to_port(redis.port());
         let target = RespClient::connect(&server);
-        Self { redis, source, server, target, _dir: dir }
+        Self { redis, source, server, target, storage }
+    }
+
+    /// Kills kvstore, runs `change` on the folder that contains its data directory, and starts it again.
+    fn crash_target(&mut self, change: impl FnOnce(PathBuf)) {
+        self.server.signal(Signal::KILL);
+        self.server.wait();
+        if let TestStorage::Directory(dir) = &self.storage {
+            change(dir.path().to_owned());
+        }
+
+        let address = self.server.address().to_owned();
+        self.server = self.storage.start_at(&address, &LISTEN);
+        self.target = RespClient::connect(&self.server);
+    }
+
+    /// Copies the data directory, as a snapshot of its volume does.
+    fn save_target(&mut self) {
+        self.crash_target(|dir| {
+            let copy = Command::new("cp").current_dir(dir).args(["-a", "data", "saved"]).status();
+            assert!(copy.expect("cp runs").success());
+        });
+    }
+
+    fn back_up_target(&self) {
+        let TestStorage::Directory(dir) = &self.storage else { unreachable!("no directory") };
+        let [backup, saved] = ["backup", "saved"].map(|name| dir.path().join(name));
+        let [backup, saved] = [&backup, &saved].map(|path| path.to_str().expect("UTF-8"));
+        expect_exit(&self.server.client(&["backup", backup], b""), 0);
+        expect_exit(&run(kvstore(&["restore", backup, "--data-dir", saved]), b""), 0);
+        fs::remove_dir_all(backup).expect("the backup exists");
+    }
+
+    /// Returns to the saved data directory, or to an empty one if there is none.
+    fn revert_target(&mut self) {
+        self.crash_target(|dir| {
+            fs::remove_dir_all(dir.join("data")).expect("the directory exists");
+            if dir.join("saved").exists() {
+                fs::rename(dir.join("saved"), dir.join("data")).expect("the copy can be moved");
+            }
+        });
     }
 
     fn spawn(&self, url: &str, arguments: &[&str]) -> Import {
@@ -77,7 +128,16 @@ impl Import {
     }
 }
 
-/// Returns the URL of a user with only the permissions that the manual requires.
+/// Returns the URL of the user that the guide creates.
+fn documented_url(redis: &RedisServer) -> String {
+    let guide = include_str!("../../../../../../docs/guides/migrate-from-redis.md");
+    let user = guide.lines().find(|line| line.starts_with("ACL SETUSER")).expect("a user");
+    let user = user.replace("PASSWORD", "secret");
+    assert_eq!(RespClient::connect_to_port(redis.port()).query(&user), "+OK");
+    format!("redis://mover:secret@127.0.0.1:{}", redis.port())
+}
+
+/// Returns the URL of a user who may not run INFO, which is enough without `--follow`.
 fn restricted_url(redis: &RedisServer) -> String {
     let user = "ACL SETUSER mover on >secret ~* +@read +@connection +function|list";
     assert_eq!(RespClient::connect_to_port(redis.port()).query(user), "+OK");

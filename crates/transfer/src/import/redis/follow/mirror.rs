@@ -1,26 +1,33 @@
-//! Keeps the copied keys equal to those of the source. It remembers each key that it has read, so that it
-//! deletes only keys that it has copied itself.
+//! Keeps the copied keys equal to those of the source. It remembers the last reading of each key, and its
+//! [ledger](Ledger) remembers what it has written.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
+use anyhow::bail;
 use foldhash::{HashMap, HashSet};
-use kvstore_storage::{Clock as _, SystemClock};
 use kvstore_types::CollectionKind;
 
-use super::target::TargetServer;
-use crate::{
-    import::{
-        batcher::Batcher,
-        redis::{
-            expiry_mode::ExpiryMode,
-            fingerprint::{Fingerprint, KeyReading, KeyState},
-            selection::{KeySelection, stored_key},
-            server::RedisSource,
-            visitor::RedisKey,
-            writer::{RedisWriter, Skips},
+use super::proof::CopyProof;
+use crate::import::{
+    batcher::Batcher,
+    redis::{
+        destination::{KeyScope, TargetServer, check_against_server},
+        expiry_mode::ExpiryMode,
+        fingerprint::{Fingerprint, KeyReading, KeyState},
+        groups::have_groups_changed,
+        ledger::{Ledger, Repair},
+        limits::{
+            REPAIR_ROUNDS_MAX, RESTING_KEY_BYTES_MIN, RESTING_KEY_BYTES_PER_SECOND,
+            UNCHECKED_WRITES_MAX,
         },
+        selection::KeySelection,
+        server::RedisSource,
+        visitor::RedisKey,
+        writer::{RedisWriter, describe},
     },
-    limits::{REDIS_KEYS_PER_PAGE, REDIS_WITNESS_BYTES_MAX, REDIS_WITNESSES_MAX},
 };
 
 /// The last reading of a key that exists in the source.
@@ -36,30 +43,52 @@ pub(super) struct Mirror<'a> {
     pub(super) source: &'a mut RedisSource,
     pub(super) batcher: &'a mut Batcher,
     pub(super) selection: &'a KeySelection,
-    /// The limit of the kvstore server. If it rejected a value, the earlier copy would stay.
-    value_bytes_max: Option<u64>,
+    scope: &'a KeyScope,
+    ledger: Ledger,
+    proof: CopyProof<'a>,
     databases: BTreeMap<u64, KnownKeys>,
     scan: u32,
+    /// The names that must be read again in every database.
+    backlog: HashSet<Vec<u8>>,
+    /// The large keys that stay in the backlog until these times, because each change copies them whole.
+    resting: HashMap<Vec<u8>, Instant>,
     /// The first key that has differed from its last reading in `find_difference`.
     difference: Option<RedisKey>,
 }
 
 impl<'a> Mirror<'a> {
-    pub(super) const fn new(
+    /// Fails if the destination has extra keys that are not to be kept.
+    pub(super) fn start(
         source: &'a mut RedisSource,
         batcher: &'a mut Batcher,
         selection: &'a KeySelection,
-        value_bytes_max: Option<u64>,
-    ) -> Self {
-        Self {
+        target: &'a TargetServer,
+        scope: &'a KeyScope,
+    ) -> anyhow::Result<Self> {
+        let proof = CopyProof::start(target, scope)?;
+        let mut ledger = Ledger::new(target.receipts.clone());
+        check_against_server(source, target, scope, |entry| {
+            if target.keeps_extra_keys {
+                ledger.keep(&entry.key, entry.as_found());
+            } else {
+                ledger.add_leftover(&entry.key, entry.as_found());
+            }
+            !target.keeps_extra_keys
+        })?;
+
+        Ok(Self {
             source,
             batcher,
             selection,
-            value_bytes_max,
+            scope,
+            ledger,
+            proof,
             databases: BTreeMap::new(),
             scan: 0,
+            backlog: HashSet::default(),
+            resting: HashMap::default(),
             difference: None,
-        }
+        })
     }
 
     /// Runs `copy`, and returns the first of its keys that had changed since it was last read.
@@ -75,6 +104,7 @@ impl<'a> Mirror<'a> {
     /// Copies all keys, and deletes the copies of those that no longer exist.
     pub(super) fn copy_everything(&mut self) -> anyhow::Result<()> {
         self.scan += 1;
+        self.backlog.clear();
         for database in self.databases_with_keys()? {
             self.for_each_page(database, |mirror, names| {
                 mirror.source.count_seen(names.len());
@@ -82,23 +112,121 @@ impl<'a> Mirror<'a> {
             })?;
 
             let scan = self.scan;
-            let unseen = self.names(database, |known| known.scan != scan, usize::MAX);
+            let unseen = self.names(database, |known| known.scan != scan);
             self.copy_in(database, &unseen)?;
         }
         Ok(())
     }
 
-    /// Copies or deletes the keys with these names in every database.
-    pub(super) fn copy_changed(&mut self, names: HashSet<Vec<u8>>) -> anyhow::Result<()> {
+    pub(super) fn add_to_backlog(&mut self, names: HashSet<Vec<u8>>) {
+        self.backlog.extend(names);
+    }
+
+    pub(super) fn backlog_length(&self) -> usize {
+        self.backlog.len()
+    }
+
+    /// Lets the next copy of the backlog include the large keys.
+    pub(super) fn end_rests(&mut self) {
+        self.resting.clear();
+    }
+
+    /// Copies or deletes the keys of the backlog, apart from those that rest. After an error, they remain
+    /// in the backlog.
+    pub(super) fn copy_backlog(&mut self) -> anyhow::Result<()> {
+        let now = Instant::now();
+        self.resting.retain(|_, until| *until > now);
+        let due = self.backlog.iter().filter(|name| !self.resting.contains_key(*name));
+        let names: Vec<Vec<u8>> = due.cloned().collect();
         if names.is_empty() {
             return Ok(());
         }
 
-        let names = Vec::from_iter(names);
         for database in self.databases_with_keys()? {
             self.copy_in(database, &names)?;
         }
+        for name in names {
+            self.backlog.remove(&name);
+            self.start_rest(name);
+        }
         Ok(())
+    }
+
+    fn start_rest(&mut self, name: Vec<u8>) {
+        let readings = self.databases.values().filter_map(|keys| keys.get(name.as_slice()));
+        let sizes = readings.filter_map(|known| Some(known.state.fingerprint()?.bytes));
+        let bytes = sizes.fold(0, u32::saturating_add);
+
+        if bytes >= RESTING_KEY_BYTES_MIN {
+            let rest = Duration::from_secs(bytes.into()) / RESTING_KEY_BYTES_PER_SECOND;
+            self.resting.insert(name, Instant::now() + rest);
+        }
+    }
+
+    /// Waits until kvstore is known to have every write so far, and repeats those that it lacks. It also
+    /// deletes the leftovers, so a scan must be complete.
+    pub(super) fn settle(&mut self) -> anyhow::Result<()> {
+        for _ in 0..REPAIR_ROUNDS_MAX {
+            self.check_copies()?;
+            let repairs = self.ledger.take_repairs();
+            if repairs.is_empty() && self.ledger.leftover_keys().is_empty() {
+                return Ok(());
+            }
+
+            repairs.into_iter().try_for_each(|repair| self.prepare_repair(repair))?;
+            self.copy_backlog()?;
+            self.delete_leftovers()?;
+        }
+        bail!("kvstore keeps losing or changing the copied keys; check its health and its clock")
+    }
+
+    /// Like [`Self::settle`], but also covers a store without a change feed.
+    pub(super) fn settle_all_keys(&mut self) -> anyhow::Result<()> {
+        self.proof.require_all_keys();
+        self.settle()
+    }
+
+    fn check_copies(&mut self) -> anyhow::Result<()> {
+        self.batcher.wait_until_stored()?;
+        let lost = self.proof.check(&mut self.ledger)?;
+        if lost == 0 {
+            return Ok(());
+        }
+
+        let entries = kvstore_text::entries(lost);
+        self.batcher
+            .note(format!("kvstore has lost its writes of {entries}, which are copied again"))
+    }
+
+    fn prepare_repair(&mut self, Repair { key, rejection }: Repair) -> anyhow::Result<()> {
+        // The only other keys are leftovers with shortened names, which are deleted without them.
+        let Some(RedisKey { database, name, .. }) =
+            self.scope.origin(&key.key, key.redis_name.as_deref())
+        else {
+            return Ok(());
+        };
+
+        let Some(rejection) = rejection else {
+            self.resting.remove(&name);
+            self.backlog.insert(name);
+            return Ok(());
+        };
+
+        let reason = describe(database, &name, &format!("was rejected: {rejection}"));
+        let known = KnownKey { state: KeyState::Skipped(reason), scan: self.scan };
+        self.databases.entry(database).or_default().insert(name.into(), known);
+        RedisWriter::new(self.batcher, self.selection)
+            .conditional(&mut self.ledger)
+            .delete_stored(key.key)
+    }
+
+    fn delete_leftovers(&mut self) -> anyhow::Result<()> {
+        let mut keys = self.ledger.leftover_keys();
+        keys.retain(|key| !self.ledger.is_pending(key));
+
+        let mut writer =
+            RedisWriter::new(self.batcher, self.selection).conditional(&mut self.ledger);
+        keys.into_iter().try_for_each(|key| writer.delete_stored(key))
     }
 
     /// Copies the keys that can change without a report: the streams, whose consumer groups are not
@@ -109,28 +237,29 @@ impl<'a> Mirror<'a> {
             KeyState::Expired => false,
             KeyState::Skipped(_) => true,
         };
-        self.copy_known(is_untracked, usize::MAX)
+        for database in Vec::from_iter(self.databases.keys().copied()) {
+            self.copy_in(database, &self.names(database, is_untracked))?;
+        }
+        Ok(())
     }
 
-    /// Copies a few small keys of each database, which differ if databases were swapped.
-    pub(super) fn copy_witnesses(&mut self) -> anyhow::Result<()> {
-        self.copy_known(is_witness(), REDIS_WITNESSES_MAX)
-    }
+    /// Returns a stream whose consumer groups have changed since it was copied.
+    pub(super) fn find_changed_stream(&mut self) -> anyhow::Result<Option<RedisKey>> {
+        for (&database, keys) in &self.databases {
+            self.source.select(database)?;
+            for (name, known) in keys {
+                let Some(copy) = known.state.fingerprint() else { continue };
+                if copy.kind != Some(CollectionKind::Stream) {
+                    continue;
+                }
 
-    /// Returns whether the copy of such a key is gone, as after a flush of kvstore or the loss of its data.
-    pub(super) fn has_lost_witness(&mut self, target: &TargetServer) -> anyhow::Result<bool> {
-        self.batcher.wait_until_stored()?;
-        for &database in self.databases.keys() {
-            let names = self.names(database, is_witness(), REDIS_WITNESSES_MAX);
-            let copies = names.into_iter().filter_map(|name| {
-                let source = RedisKey { database, name, expires_at_millis: None };
-                Some(stored_key(&source, self.selection).ok()?.key)
-            });
-            if target.has_lost_any(copies.collect())? {
-                return Ok(true);
+                let key = RedisKey { database, name: name.to_vec(), expires_at_millis: None };
+                if have_groups_changed(&mut self.source.connection, &key, copy.groups)? {
+                    return Ok(Some(key));
+                }
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Lists the names of all keys, and copies the unknown ones. Returns whether those were only streams,
@@ -164,24 +293,24 @@ impl<'a> Mirror<'a> {
 
     /// Frees the memory on another thread, because that would lengthen the user's pause.
     pub(super) fn discard(self) {
-        let databases = self.databases;
+        let maps = (self.databases, self.ledger);
         // If no thread starts, the memory is freed here.
-        let _ = std::thread::Builder::new().spawn(move || drop(databases));
+        let _ = std::thread::Builder::new().spawn(move || drop(maps));
     }
 
     fn known(&self, database: u64, name: &[u8]) -> Option<&KnownKey> {
         self.databases.get(&database)?.get(name)
     }
 
-    fn names(&self, database: u64, keep: impl Fn(&KnownKey) -> bool, count: usize) -> Vec<Vec<u8>> {
+    fn names(&self, database: u64, keep: impl Fn(&KnownKey) -> bool) -> Vec<Vec<u8>> {
         let keys = self.databases.get(&database).into_iter().flatten();
-        keys.filter(|(_, known)| keep(known)).take(count).map(|(name, _)| name.to_vec()).collect()
+        keys.filter(|(_, known)| keep(known)).map(|(name, _)| name.to_vec()).collect()
     }
 
-    /// Returns the databases that have keys in the source or in the copy.
+    /// Returns the databases that have keys in the source, or have had some during the import.
     fn databases_with_keys(&mut self) -> anyhow::Result<Vec<u64>> {
         let mut databases = self.source.databases.with_keys(&mut self.source.connection)?;
-        databases.extend(self.databases.keys().filter(|database| self.key_count(**database) > 0));
+        databases.extend(self.databases.keys());
         databases.sort_unstable();
         databases.dedup();
         Ok(databases)
@@ -204,23 +333,20 @@ impl<'a> Mirror<'a> {
         }
     }
 
-    /// Copies at most `count` known keys of each database again.
-    fn copy_known(&mut self, keep: impl Fn(&KnownKey) -> bool, count: usize) -> anyhow::Result<()> {
-        for database in Vec::from_iter(self.databases.keys().copied()) {
-            self.copy_in(database, &self.names(database, &keep, count))?;
-        }
-        Ok(())
-    }
-
     fn copy_in(&mut self, database: u64, names: &[Vec<u8>]) -> anyhow::Result<()> {
         self.source.select(database)?;
-        names.chunks(REDIS_KEYS_PER_PAGE).try_for_each(|names| self.copy_page(database, names))
+        let mut pages = names.chunks(self.source.keys_per_page());
+        pages.try_for_each(|names| self.copy_page(database, names))
     }
 
     /// Copies or deletes keys of the selected database.
     fn copy_page(&mut self, database: u64, names: &[Vec<u8>]) -> anyhow::Result<()> {
-        let mut writer = RedisWriter::new(self.batcher, self.selection).recording(Skips::Deferred);
-        writer.value_bytes_max = self.value_bytes_max;
+        if self.ledger.unchecked_writes() >= UNCHECKED_WRITES_MAX {
+            self.check_copies()?;
+        }
+
+        let mut writer =
+            RedisWriter::new(self.batcher, self.selection).conditional(&mut self.ledger);
         let result = self.source.copy_keys(database, names.iter().cloned(), &mut writer);
 
         // The keys that were read before an error have been copied, so they must be remembered.
@@ -240,18 +366,11 @@ impl<'a> Mirror<'a> {
             missing.remove(key.name.as_slice());
             page.replace(&key.name, Some(state))?;
         }
-        result?;
+        if result.is_err() {
+            self.backlog.extend(names.iter().cloned());
+            return result;
+        }
         missing.into_iter().try_for_each(|name| page.replace(name, None))
-    }
-}
-
-/// Returns a test for the keys that are cheap to read, and do not expire soon.
-fn is_witness() -> impl Fn(&KnownKey) -> bool {
-    let now_millis = SystemClock::default().now().as_micros() / 1_000;
-    move |known| {
-        let fingerprint = known.state.fingerprint();
-        fingerprint
-            .is_some_and(|copy| copy.bytes <= REDIS_WITNESS_BYTES_MAX && copy.outlasts(now_millis))
     }
 }
 
@@ -283,9 +402,7 @@ impl PageUpdate<'_> {
             });
         }
 
-        let is_outdated =
-            current.is_none() && copied.is_some_and(|copy| !copy.has_expired(self.now_millis));
-        if is_outdated {
+        if current.is_none() {
             self.writer.delete(self.database, name)?;
         }
 

@@ -3,32 +3,33 @@
 //! Each *pass* takes the names that [tracking](super::tracking) has reported, and reads those keys again.
 //! A write during a pass is reported for the next one, so the copy is complete after a pass that no write
 //! has followed. Unlike a replay of commands, this is idempotent and works for commands that kvstore lacks.
-//! A flush or a lost connection hides which keys have changed, so the next pass scans them all.
+//! A flush, a swap or the loss of tracking hides which keys have changed, so the next pass scans them all.
+//! Each pass ends with the [proof] that kvstore has its writes.
 //!
 //! The user asks for the last pass with a signal. It also covers the changes that tracking misses.
 
 mod mirror;
-pub(super) mod target;
+mod proof;
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use redis::cmd;
 
-use self::{mirror::Mirror, target::TargetServer};
+use self::mirror::Mirror;
 use super::{
+    connection::SourceUnavailable,
+    destination::{KeyScope, TargetServer},
     fingerprint::KeyState,
-    libraries::read_libraries,
+    libraries::{LIBRARIES_CHANGED, SourceLibraries},
+    missing_keys::{report_evictions, report_missing_keys, report_replica_link},
     selection::KeySelection,
     server::RedisSource,
-    tracking::ReportedChanges,
+    server_history::SWAPPED,
     visitor::RedisKey,
     writer::{RedisWriter, describe},
 };
 use crate::{
-    import::{
-        ImportTotals, batcher::Batcher, reader_queue::ImportStopped, record::PLACEHOLDER_BYTES,
-    },
+    import::{ImportTotals, batcher::Batcher, record::PLACEHOLDER_BYTES},
     limits::{IMPORT_LOSSES_SHOWN_MAX, REDIS_COUNT_ATTEMPTS_MAX, REDIS_FAILED_PASSES_MAX},
 };
 
@@ -46,13 +47,17 @@ pub(super) fn follow(
     batcher: &mut Batcher,
     retry_for: Duration,
 ) -> anyhow::Result<Option<String>> {
-    source.report_missing_keys(batcher)?;
+    report_missing_keys(source, batcher)?;
+    let libraries = SourceLibraries::read(source)?;
+    libraries.check_readable(&mut RedisWriter::new(batcher, selection))?;
+
+    let scope = KeyScope::of_server(source, selection)?;
     let mut follower = Follower {
-        mirror: Mirror::new(source, batcher, selection, target.value_bytes_max()?),
-        target,
+        mirror: Mirror::start(source, batcher, selection, target, &scope)?,
+        libraries,
         needs_scan: true,
-        swaps: None,
         shown_backlog: None,
+        has_shown_evictions: false,
     };
 
     let result = follower.run(retry_for);
@@ -62,11 +67,10 @@ pub(super) fn follow(
 
 struct Follower<'a> {
     mirror: Mirror<'a>,
-    target: &'a TargetServer,
+    libraries: SourceLibraries,
     needs_scan: bool,
-    /// The server's count of `SWAPDB` before the last scan, if it has run any and the user may read that.
-    swaps: Option<String>,
     shown_backlog: Option<(usize, Instant)>,
+    has_shown_evictions: bool,
 }
 
 impl Follower<'_> {
@@ -80,7 +84,7 @@ impl Follower<'_> {
             match result {
                 Ok(change) if is_last => return self.finish().map(|()| change),
                 Ok(_) => failures = 0,
-                Err(error) if error.is::<ImportStopped>() => return Err(error),
+                Err(error) if !error.is::<SourceUnavailable>() => return Err(error),
                 Err(error) if failures == REDIS_FAILED_PASSES_MAX => return Err(error),
                 Err(error) => {
                     failures += 1;
@@ -93,14 +97,14 @@ impl Follower<'_> {
     #[expect(clippy::disallowed_methods, reason = "changes collect between two passes")]
     fn run_pass(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
-        let changes = self.mirror.source.take_changes()?;
-        let is_scan = self.must_scan(&changes);
+        self.collect_changes()?;
+        let is_scan = self.needs_scan;
         if !is_scan {
-            self.show_backlog(changes.names.len())?;
+            self.show_backlog(self.mirror.backlog_length())?;
         }
 
-        self.copy(changes)?;
-        self.mirror.batcher.wait_until_stored()?;
+        self.copy_changes()?;
+        self.mirror.settle()?;
         if is_scan {
             self.announce_copy()?;
         }
@@ -111,21 +115,36 @@ impl Follower<'_> {
         Ok(())
     }
 
-    const fn must_scan(&self, changes: &ReportedChanges) -> bool {
-        self.needs_scan || changes.has_flush || changes.has_overflow
+    /// Adds the reported names to the backlog, or decides on a scan.
+    fn collect_changes(&mut self) -> anyhow::Result<()> {
+        if self.mirror.source.review_history()? {
+            self.require_scan(SWAPPED)?;
+        }
+
+        let changes = self.mirror.source.take_changes()?;
+        if changes.has_flush {
+            self.require_scan("a database of Redis was flushed")?;
+        } else if changes.has_overflow {
+            self.require_scan("too many keys have changed")?;
+        }
+        self.mirror.add_to_backlog(changes.names);
+
+        if self.mirror.source.evicted_keys() > 0 && !self.has_shown_evictions {
+            self.has_shown_evictions = true;
+            self.note("Redis is evicting keys, so the import needs --accept-loss evicted-keys")?;
+        }
+        Ok(())
     }
 
-    fn copy(&mut self, changes: ReportedChanges) -> anyhow::Result<()> {
-        if changes.has_flush {
-            self.note("a database of Redis was flushed, so all keys are copied again")?;
-        } else if changes.has_overflow {
-            self.note("too many keys have changed, so all keys are copied again")?;
-        }
-        if !self.must_scan(&changes) {
-            return self.mirror.copy_changed(changes.names);
-        }
+    fn require_scan(&mut self, cause: &str) -> anyhow::Result<()> {
+        self.needs_scan = true;
+        self.note(&format!("{cause}, so all keys are copied again"))
+    }
 
-        self.swaps = self.count_swaps()?;
+    fn copy_changes(&mut self) -> anyhow::Result<()> {
+        if !self.needs_scan {
+            return self.mirror.copy_backlog();
+        }
         self.mirror.copy_everything()?;
         self.needs_scan = false;
         Ok(())
@@ -133,41 +152,52 @@ impl Follower<'_> {
 
     /// Returns the description of a change that has happened since this pass began, if there is one.
     fn run_last_pass(&mut self) -> anyhow::Result<Option<String>> {
-        if !self.needs_scan && self.mirror.has_lost_witness(self.target)? {
-            self.note("kvstore has lost keys that were copied, so all keys are copied again")?;
-            self.needs_scan = true;
-        }
-
-        let changes = self.mirror.source.take_changes()?;
-        self.copy(changes)?;
+        self.collect_changes()?;
+        self.libraries = SourceLibraries::read(self.mirror.source)?;
+        self.mirror.end_rests();
+        self.copy_changes()?;
         self.mirror.copy_untracked()?;
 
-        let witness = self.mirror.find_difference(Mirror::copy_witnesses)?;
-        if let Some(witness) = &witness {
-            // If tracking knows of this change, a writer is still running and nothing was swapped.
-            let changes = self.mirror.source.take_changes()?;
-            let is_reported = changes.has_flush || changes.names.contains(&witness.name);
-            if let Some(change) = self.copy_reported(changes)? {
-                return Ok(Some(change));
-            }
-            if is_reported {
-                return Ok(Some(describe_change(witness)));
-            }
+        let mut change = self.copy_unreported_keys()?;
+        let repaired = self.mirror.find_difference(Mirror::settle_all_keys)?;
+        change = change.or(repaired.as_ref().map(describe_change));
+        if change.is_none() {
+            change = self.find_late_change()?;
         }
 
+        self.mirror.settle()?;
+        self.mirror.source.check_slots()?;
+        Ok(change)
+    }
+
+    /// Copies the keys that were created without a report. Returns a change that has made that pointless.
+    fn copy_unreported_keys(&mut self) -> anyhow::Result<Option<String>> {
         let has_all_keys = match self.compare_counts()? {
             KeyCounts::StillChanging(change) => return Ok(Some(change)),
             KeyCounts::Equal => true,
             KeyCounts::InDoubt => self.mirror.copy_unknown()?,
         };
+        if has_all_keys {
+            return Ok(None);
+        }
 
-        if witness.is_some() || !has_all_keys || self.count_swaps()? != self.swaps {
-            // Writers that are still running explain the difference, and a scan would not catch up.
-            if let Some(change) = self.copy_late_changes()? {
-                return Ok(Some(change));
-            }
-            self.note("Redis has changed without reporting it, so all keys are copied again")?;
-            self.mirror.copy_everything()?;
+        // Writers that are still running explain the difference, and a scan would not catch up.
+        if let Some(change) = self.copy_late_changes()? {
+            return Ok(Some(change));
+        }
+        self.require_scan("Redis has changed without reporting it")?;
+        self.copy_changes().map(|()| None)
+    }
+
+    /// Checks that the source has stopped changing, also in the ways that tracking misses.
+    fn find_late_change(&mut self) -> anyhow::Result<Option<String>> {
+        if let Some(stream) = self.mirror.find_changed_stream()? {
+            return Ok(Some(describe_change(&stream)));
+        }
+        if !self.mirror.selection.is_set()
+            && SourceLibraries::read(self.mirror.source)? != self.libraries
+        {
+            return Ok(Some(LIBRARIES_CHANGED.to_owned()));
         }
         self.copy_late_changes()
     }
@@ -196,25 +226,13 @@ impl Follower<'_> {
 
     /// Copies the keys that were reported during the last pass, and describes one that has not only expired.
     fn copy_late_changes(&mut self) -> anyhow::Result<Option<String>> {
-        let changes = self.mirror.source.take_changes()?;
-        self.copy_reported(changes)
-    }
+        self.collect_changes()?;
+        self.mirror.end_rests();
 
-    fn copy_reported(&mut self, changes: ReportedChanges) -> anyhow::Result<Option<String>> {
-        let changed = self.mirror.find_difference(|mirror| {
-            if changes.has_flush || changes.has_overflow {
-                return mirror.copy_everything();
-            }
-            mirror.copy_changed(changes.names)
-        })?;
+        let copy = if self.needs_scan { Mirror::copy_everything } else { Mirror::copy_backlog };
+        let changed = self.mirror.find_difference(copy)?;
+        self.needs_scan = false;
         Ok(changed.as_ref().map(describe_change))
-    }
-
-    fn count_swaps(&mut self) -> anyhow::Result<Option<String>> {
-        let info = self.mirror.source.connection.run::<String>(cmd("INFO").arg("commandstats"))?;
-        let info = info.unwrap_or_default();
-        let statistics = info.lines().find_map(|line| line.strip_prefix("cmdstat_swapdb:"));
-        Ok(statistics.and_then(|text| text.split(',').next()).map(str::to_owned))
     }
 
     /// Copies the function libraries, and replaces the totals of all passes with those of the result.
@@ -224,10 +242,7 @@ impl Follower<'_> {
         let Mirror { source, batcher, selection, .. } = &mut self.mirror;
 
         // A replica may have lost its master in the meantime.
-        source.refresh_info()?;
-        if batcher.totals.skipped == 0 {
-            source.report_missing_keys(batcher)?;
-        }
+        report_replica_link(&source.info, batcher)?;
         for reason in skipped {
             batcher.report_missing(1, reason)?;
         }
@@ -235,17 +250,17 @@ impl Follower<'_> {
         let (entries, skipped) = (stored as u64, batcher.totals.skipped);
         batcher.totals = ImportTotals { lines: entries + skipped, entries, skipped, expired: 0 };
         batcher.advance(PLACEHOLDER_BYTES);
-        read_libraries(
-            &mut source.connection,
-            &source.info,
-            &mut RedisWriter::new(batcher, selection),
-        )
+        self.libraries.copy(&mut RedisWriter::new(batcher, selection))?;
+        batcher.wait_until_stored()?;
+        report_evictions(source.evicted_keys(), batcher)
     }
 
     #[expect(clippy::disallowed_methods, reason = "nothing announces that Redis has returned")]
     fn reconnect(&mut self, cause: &anyhow::Error, retry_for: Duration) -> anyhow::Result<()> {
-        self.note(&format!("{cause:#}; connecting again, and then copying all keys"))?;
-        self.needs_scan = true;
+        self.note(&format!("{cause:#}; connecting again"))?;
+        if !self.mirror.source.is_tracked() {
+            self.require_scan("changes may have been missed")?;
+        }
 
         let started = Instant::now();
         loop {

@@ -6,6 +6,7 @@ use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use super::{
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor},
     expiring_hash::{read_expiring_fields, read_expiring_hash, read_expiring_listpack},
+    expiring_set::{read_expiring_set, read_expiring_set_listpack},
     forks::{read_dragonfly_hash, read_dragonfly_set},
     packed::{
         PackedFormat::{self, Intset, Listpack, Ziplist},
@@ -51,6 +52,10 @@ pub(super) enum RdbLayout {
     ExpiringListpack,
     /// A count, followed by fields with an expiry time after each value, as written by Valkey.
     ExpiringFields,
+    /// Like `ExpiringHash`, for the members of a set.
+    ExpiringSet,
+    /// Like `ExpiringListpack`, for the members of a set.
+    ExpiringSetListpack,
     /// A count, followed by fields with an expiry time as text after each value.
     DragonflyHash,
     /// A count, followed by members with an expiry time as text after each one.
@@ -100,6 +105,8 @@ impl RdbLayout {
             25 => (Hash, Self::ExpiringListpack),
             26 => (Stream, Self::StreamNodes(4)),
             27 => (Stream, Self::StreamNodes(5)),
+            34 => (Set, Self::ExpiringSetListpack),
+            35 => (Set, Self::ExpiringSet),
             _ => return None,
         })
     }
@@ -123,6 +130,8 @@ impl RdbLayout {
             Self::ExpiringHash => read_expiring_hash(reader, visitor)?,
             Self::ExpiringFields => read_expiring_fields(reader, visitor)?,
             Self::ExpiringListpack => read_expiring_listpack(reader, visitor)?,
+            Self::ExpiringSet => read_expiring_set(reader, visitor)?,
+            Self::ExpiringSetListpack => read_expiring_set_listpack(reader, visitor)?,
             Self::DragonflyHash => read_dragonfly_hash(reader, visitor)?,
             Self::DragonflySet => read_dragonfly_set(reader, visitor)?,
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),

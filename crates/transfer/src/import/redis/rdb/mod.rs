@@ -3,6 +3,7 @@
 
 mod collection;
 mod expiring_hash;
+mod expiring_set;
 mod forks;
 mod hash_templates;
 mod listpack;
@@ -34,11 +35,12 @@ use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 /// The length of the header, which is `REDIS` or `VALKEY` followed by the digits of the version.
 pub(super) const HEADER_BYTES: usize = 9;
-/// The format versions from Redis 2.6 to Redis 8.10. Valkey used version 11 before Valkey 9.
-const REDIS_VERSIONS: RangeInclusive<u32> = 6..=15;
+/// The format versions from Redis 2.6 to Redis 8.12. Valkey used version 11 before Valkey 9.
+const REDIS_VERSIONS: RangeInclusive<u32> = 6..=17;
 /// The last version before Redis began to use the type codes that Dragonfly had taken.
 const FORK_VERSION_MAX: u32 = 11;
-const VALKEY_VERSION: u32 = 80;
+/// The format versions of Valkey 9.0 to 9.2.
+const VALKEY_VERSIONS: RangeInclusive<u32> = 80..=81;
 /// The length of the hexadecimal marker that `redis-cli --rdb -` leaves after the checksum.
 const END_MARKER_BYTES: usize = 40;
 
@@ -50,11 +52,11 @@ const SLOT_MIGRATION: &str = "the RDB file was saved while its node was receivin
 // The type codes of records. `collection.rs` has the codes of collections.
 const STRING: u8 = 0;
 const MODULE_VALUE: u8 = 7;
-const ARRAY: u8 = 28;
 const TEMPLATE_LISTPACK: u8 = 30;
 const TEMPLATE_STRINGS: u8 = 32;
 const ENTERPRISE_IDLE: u8 = 107;
 const ENTERPRISE_SLOT: u8 = 121;
+const NO_EVICTION: u8 = 241;
 const HASH_TEMPLATE: u8 = 242;
 const KEY_METADATA: u8 = 243;
 const VALKEY_SLOT_IMPORT: u8 = 243;
@@ -106,6 +108,7 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
             // The eviction statistics of the next key.
             FREQUENCY => reader.skip(1)?,
             IDLE | ENTERPRISE_IDLE => reader.skip_numbers(1)?,
+            NO_EVICTION if dialect == RdbDialect::Redis => {}
             ENTERPRISE_SLOT => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
             FUNCTION => visitor.library(&reader.string()?)?,
@@ -138,10 +141,10 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
                 let name = unsupported::skip_module_value(reader)?;
                 visitor.unsupported(&key, &unsupported_type(&name))?;
             }
-            ARRAY if dialect == RdbDialect::Redis => {
+            code if let Some((name, skip)) = unsupported::of_type(code, dialect) => {
                 let key = next_key.read(reader)?;
-                unsupported::skip_array(reader)?;
-                visitor.unsupported(&key, &unsupported_type("array"))?;
+                skip(reader)?;
+                visitor.unsupported(&key, &unsupported_type(name))?;
             }
             code => {
                 let (kind, layout) = RdbLayout::of_type(code, dialect)
@@ -173,7 +176,7 @@ fn read_header(reader: &mut RdbReader<'_>) -> Result<RdbDialect> {
         return Ok(if version <= FORK_VERSION_MAX { RdbDialect::Fork } else { RdbDialect::Redis });
     }
     if let Some(version) = version_after("VALKEY", &header) {
-        ensure!(version == VALKEY_VERSION, unknown(&format!("version {version}")));
+        ensure!(VALKEY_VERSIONS.contains(&version), unknown(&format!("version {version}")));
         return Ok(RdbDialect::Valkey);
     }
     Err(corrupt(0, "it does not start with REDIS or VALKEY and a version"))

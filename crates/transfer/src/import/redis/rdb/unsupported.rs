@@ -1,8 +1,17 @@
-//! Skips the data in an RDB file that kvstore has no type for: module data and Redis arrays.
+//! Skips the data in an RDB file that kvstore has no type for: module data, the arrays and bitmaps of
+//! Redis, and the path hashes of Valkey.
 
 use anyhow::{Context, Result};
 
-use super::reader::{RdbReader, corrupt};
+use super::{
+    collection::RdbDialect,
+    reader::{RdbReader, corrupt},
+};
+
+// The type codes of records.
+const PATH_HASH: u8 = 23;
+const ARRAY: u8 = 28;
+const BITMAP: u8 = 33;
 
 // The ID of a module's type consists of the characters of its name, followed by a version.
 const TYPE_NAME_CHARACTERS: u32 = 9;
@@ -25,6 +34,18 @@ const ARRAY_INTEGER: u64 = 1;
 const ARRAY_FLOAT: u64 = 2;
 const ARRAY_SMALL_STRING: u64 = 3;
 
+type SkipValue = fn(&mut RdbReader<'_>) -> Result<()>;
+
+/// Returns the name of a built-in type that kvstore lacks, and the function that skips its value.
+pub(super) fn of_type(code: u8, dialect: RdbDialect) -> Option<(&'static str, SkipValue)> {
+    match (code, dialect) {
+        (ARRAY, RdbDialect::Redis) => Some(("array", skip_array)),
+        (BITMAP, RdbDialect::Redis) => Some(("bitmap", skip_bitmap)),
+        (PATH_HASH, RdbDialect::Valkey) => Some(("path hash", skip_path_hash)),
+        _ => None,
+    }
+}
+
 /// Skips a value or the auxiliary data of a module, and returns the name of its type.
 pub(super) fn skip_module_value(reader: &mut RdbReader<'_>) -> Result<String> {
     let id = reader.number()?;
@@ -40,7 +61,23 @@ pub(super) fn skip_key_metadata(reader: &mut RdbReader<'_>) -> Result<()> {
     })
 }
 
-pub(super) fn skip_array(reader: &mut RdbReader<'_>) -> Result<()> {
+fn skip_bitmap(reader: &mut RdbReader<'_>) -> Result<()> {
+    let _length = reader.number()?;
+    reader.skip_string()
+}
+
+/// Each path is followed by its fields and their values.
+fn skip_path_hash(reader: &mut RdbReader<'_>) -> Result<()> {
+    reader.repeat(|reader| {
+        reader.skip_string()?;
+        reader.repeat(|reader| {
+            reader.skip_string()?;
+            reader.skip_string()
+        })
+    })
+}
+
+fn skip_array(reader: &mut RdbReader<'_>) -> Result<()> {
     let count = reader.number()?;
     let has_insert_index = reader.number()? != 0;
     if has_insert_index {

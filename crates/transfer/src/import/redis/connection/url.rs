@@ -19,6 +19,25 @@ pub(super) fn check_credentials(url: &str) -> anyhow::Result<()> {
     )
 }
 
+/// Rejects the parameters that the library would ignore, such as `ssl` or `database`. A timeout changes
+/// neither the keys nor the security of the connection.
+pub(super) fn check_parameters(url: &str) -> anyhow::Result<()> {
+    let url = url.split('#').next().unwrap_or_default();
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_socket = split_tcp_scheme(address).is_none();
+
+    for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+        let name = parameter.split('=').next().unwrap_or_default();
+        let is_login = is_socket && matches!(name, "user" | "pass");
+        ensure!(
+            is_login || matches!(name, "db" | "protocol") || name.ends_with("timeout"),
+            "the Redis URL has the unknown parameter {name:?}; remove it. To select a database, end \
+             the URL with its number, and to use TLS, start it with rediss://"
+        );
+    }
+    Ok(())
+}
+
 /// Copies the `db` parameter, which redis-py accepts, into the path. The library reads that
 /// parameter only for a Unix socket.
 pub(super) fn with_database_in_path(url: &str) -> anyhow::Result<String> {

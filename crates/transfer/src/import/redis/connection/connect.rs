@@ -25,7 +25,7 @@ const INVALID_URL: &str = "invalid Redis URL; use the format redis://host:6379, 
 const UNREACHABLE: &str =
     "cannot connect to Redis; check the URL and the password, and that Redis is running";
 const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
-pub(super) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the address of its master, \
+pub(crate) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the address of its master, \
     which the command `SENTINEL MASTERS` shows";
 
 /// The address of a Redis server, and the means to log in.
@@ -37,7 +37,7 @@ pub(crate) struct RedisLogin {
 }
 
 /// The receiver of the messages that a server pushes. A connection that has one uses RESP3.
-pub(super) type PushReceiver = Option<Arc<dyn AsyncPushSender>>;
+pub(crate) type PushReceiver = Option<Arc<dyn AsyncPushSender>>;
 
 /// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
 /// server certificate is verified against the system CA certificates and `ca_file`.

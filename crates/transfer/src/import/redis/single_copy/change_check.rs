@@ -1,10 +1,10 @@
 //! Finds out whether a Redis server has changed during an import that does not follow it.
 //!
-//! The import logs the [fingerprint](super::fingerprint) of each key in a temporary file. In the end, it
+//! The import logs the [fingerprint](crate::import::redis::fingerprint) of each key in a temporary file. In the end, it
 //! reads the keys that tracking has reported again, and compares them with the log.
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     hash::BuildHasher as _,
     io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _},
 };
@@ -14,17 +14,21 @@ use foldhash::{HashMap, HashSet, quality::FixedState};
 use kvstore_types::CollectionKind;
 use tempfile::SpooledTempFile;
 
-use super::{
-    databases::SourceDatabases,
-    fingerprint::{Fingerprint, KeyReading, read_number},
-    selection::KeySelection,
-    server::RedisSource,
-    tracking::ReportedChanges,
-    writer::{RedisWriter, Skips, describe},
-};
 use crate::{
-    import::batcher::Batcher,
-    limits::{REDIS_COPY_LOG_MEMORY_BYTES_MAX, REDIS_KEYS_PER_PAGE, REDIS_WITNESSES_MAX},
+    import::{
+        batcher::Batcher,
+        redis::{
+            databases::SourceDatabases,
+            fingerprint::{Fingerprint, GroupsDigest, KeyReading, now_millis, read_number},
+            groups::have_groups_changed,
+            selection::KeySelection,
+            server::RedisSource,
+            tracking::ReportedChanges,
+            visitor::RedisKey,
+            writer::{RedisWriter, Skips, describe},
+        },
+    },
+    limits::REDIS_COPY_LOG_MEMORY_BYTES_MAX,
 };
 
 const NO_SPACE: &str = "cannot record the copied keys; set TMPDIR to a folder with free space, or \
@@ -34,14 +38,14 @@ const NO_SPACE: &str = "cannot record the copied keys; set TMPDIR to a folder wi
 pub(super) struct CopyLog {
     /// The ID and the fingerprint of each key.
     file: BufWriter<SpooledTempFile>,
-    /// The first keys of each database. Tracking does not say which database was flushed, but they do.
-    witnesses: BTreeMap<u64, Vec<Vec<u8>>>,
+    databases: BTreeSet<u64>,
+    streams: Vec<(RedisKey, GroupsDigest)>,
 }
 
 impl CopyLog {
     pub(super) fn new() -> Self {
         let file = BufWriter::new(SpooledTempFile::new(REDIS_COPY_LOG_MEMORY_BYTES_MAX));
-        Self { file, witnesses: BTreeMap::new() }
+        Self { file, databases: BTreeSet::new(), streams: Vec::new() }
     }
 
     pub(super) fn add(&mut self, readings: Vec<KeyReading>) -> anyhow::Result<()> {
@@ -51,26 +55,27 @@ impl CopyLog {
             self.file.write_all(&id.to_le_bytes()).context(NO_SPACE)?;
             fingerprint.write(&mut self.file).context(NO_SPACE)?;
 
-            // Keys with TTLs may only take half of the places, because they prove nothing once expired.
-            let witnesses = self.witnesses.entry(key.database).or_default();
-            let share = if key.expires_at_millis.is_some() { 2 } else { 1 };
-            if witnesses.len() < REDIS_WITNESSES_MAX / share {
-                witnesses.push(key.name);
+            self.databases.insert(key.database);
+            if fingerprint.kind == Some(CollectionKind::Stream) {
+                self.streams.push((key, fingerprint.groups));
             }
         }
         Ok(())
     }
 
-    /// Returns the last fingerprint of each wanted key that was copied.
-    fn find(self, wanted: &HashSet<u64>) -> io::Result<HashMap<u64, Fingerprint>> {
-        let mut file = BufReader::new(self.file.into_inner()?);
-        file.rewind()?;
+    /// Returns the last fingerprint of each copied key for which `is_wanted` returns `true`.
+    fn find(
+        &mut self,
+        mut is_wanted: impl FnMut(u64, &Fingerprint) -> bool,
+    ) -> io::Result<HashMap<u64, Fingerprint>> {
+        self.file.rewind()?;
+        let mut file = BufReader::new(self.file.get_mut());
 
         let mut found = HashMap::default();
         while !file.fill_buf()?.is_empty() {
             let id = read_number(&mut file)?;
             let fingerprint = Fingerprint::read(&mut file)?;
-            if wanted.contains(&id) {
+            if is_wanted(id, &fingerprint) {
                 found.insert(id, fingerprint);
             }
         }
@@ -89,49 +94,71 @@ pub(super) fn find_change(
     selection: &KeySelection,
     batcher: &Batcher,
 ) -> anyhow::Result<Option<String>> {
+    for (key, groups) in &log.streams {
+        source.select(key.database)?;
+        if have_groups_changed(&mut source.connection, key, *groups)? {
+            return Ok(Some(describe(key.database, &key.name, "changed")));
+        }
+    }
+
     let Ok(changes) = source.take_changes() else {
         return Ok(Some("the connection that tracks its changes was lost".into()));
     };
     let selects_everything = source.connection.database.is_none() && selection.pattern.is_none();
-    if changes.has_flush && selects_everything {
+    if changes.has_flush && (selects_everything || has_lost_copied_key(source, &mut log)?) {
         return Ok(Some("a database was flushed".into()));
     }
     if changes.has_overflow {
         return Ok(Some("too many keys changed or expired".into()));
     }
-    if changes.names.is_empty() && !changes.has_flush {
+    if changes.names.is_empty() {
         return Ok(None);
     }
 
     let (databases, is_only_database) = find_databases(source, &log)?;
-    let mut suspects = Vec::new();
-    for database in databases {
-        let witnesses = log.witnesses.remove(&database).filter(|_| changes.has_flush);
-        suspects.push((database, witnesses.unwrap_or_default()));
-    }
-
-    let ids = suspects.iter().flat_map(|(database, witnesses)| {
-        changes.names.iter().chain(witnesses).map(|name| key_id(*database, name))
-    });
-    let copied = log.find(&ids.collect()).context(NO_SPACE)?;
+    let names: Vec<&[u8]> = changes.names.iter().map(Vec::as_slice).collect();
+    let ids: HashSet<u64> = databases
+        .iter()
+        .flat_map(|database| names.iter().map(|name| key_id(*database, name)))
+        .collect();
+    let copied = log.find(|id, _| ids.contains(&id)).context(NO_SPACE)?;
     let comparison = Comparison { changes: &changes, copied, is_only_database, selection };
 
     let mut discarding = batcher.discarding();
-    for (database, witnesses) in &suspects {
-        source.select(*database)?;
-        let names: Vec<&[u8]> = changes.names.iter().chain(witnesses).map(Vec::as_slice).collect();
-        for names in names.chunks(REDIS_KEYS_PER_PAGE) {
-            if let Some(name) = comparison.run(source, *database, names, &mut discarding)? {
-                return Ok(Some(describe(*database, name, "changed")));
+    for database in databases {
+        source.select(database)?;
+        for names in names.chunks(source.keys_per_page()) {
+            if let Some(name) = comparison.run(source, database, names, &mut discarding)? {
+                return Ok(Some(describe(database, name, "changed")));
             }
         }
     }
     Ok(None)
 }
 
+/// Lists all names again, because tracking does not say which database was flushed.
+fn has_lost_copied_key(source: &mut RedisSource, log: &mut CopyLog) -> anyhow::Result<bool> {
+    let mut present = HashSet::default();
+    for &database in &log.databases {
+        source.for_each_page(database, |_, names| {
+            present.extend(names.iter().map(|name| key_id(database, name)));
+            Ok(())
+        })?;
+    }
+
+    let now = now_millis();
+    let mut has_lost = false;
+    let search = log.find(|id, copy| {
+        has_lost |= !present.contains(&id) && copy.outlasts(now);
+        false
+    });
+    search.context(NO_SPACE)?;
+    Ok(has_lost)
+}
+
 /// Returns the selected databases that have or had keys, and whether the server has just one such database.
 fn find_databases(source: &mut RedisSource, log: &CopyLog) -> anyhow::Result<(Vec<u64>, bool)> {
-    let mut databases: Vec<u64> = log.witnesses.keys().copied().collect();
+    let mut databases: Vec<u64> = log.databases.iter().copied().collect();
     databases.extend(source.info.databases_with_keys());
 
     source.databases = SourceDatabases::probe(&mut source.connection)?;
