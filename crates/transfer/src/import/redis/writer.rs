@@ -7,7 +7,7 @@
 
 use std::mem::take;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use foldhash::HashSet;
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{CollectionKind, GroupRecord, Key, Timestamp, Ttl};
@@ -26,6 +26,7 @@ use crate::{
     NamedKey,
     import::{
         batcher::Batcher,
+        loss::Loss,
         record::{
             ParsedLine, SourceRecord,
             display::{describe_library, display_key},
@@ -419,11 +420,7 @@ impl RedisVisitor for RedisWriter<'_> {
     }
 
     fn incomplete(&mut self, reason: &str) -> anyhow::Result<()> {
-        ensure!(
-            !self.batcher.stops_on_invalid(),
-            "{reason}; to continue anyway, use --skip-invalid"
-        );
-        self.batcher.report_missing(1, reason.to_owned())
+        self.batcher.report_loss(Loss::UnseenKeys, reason.to_owned())
     }
 }
 
