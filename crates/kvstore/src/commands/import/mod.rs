@@ -89,9 +89,9 @@ pub(super) struct ImportCommand {
     /// Put the password in the variable `REDISCLI_AUTH`, because other local users can see the URL.
     ///
     /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
-    /// belongs to a cluster with several masters, the command warns you and exits with code 2,
-    /// because it reads only one server. In that case, run the import once for each master, and add
-    /// `--skip-invalid` to avoid that exit code.
+    /// belongs to a cluster with several masters, the command exits with code 2, because it reads
+    /// only one server. In that case, run the import once for each master with
+    /// `--accept-loss other-masters`.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
 

@@ -137,7 +137,7 @@ fn running_server_gives_the_deadlines_or_the_hash_is_reported() {
         (counted, "*2\r\n:-1\r\n:-2", Some("[1 nil]; [:-1 :-2]")),
         (none_counted, "*2\r\n:-1\r\n:0", Some("[1 nil]; [:-1 :-2]")),
         (counted, "*0", Some("[nil nil]; [:-2 :-2]")),
-        (none_counted, "-NOPERM", without_ttls),
+        (none_counted, "-NOPERM", None),
         (no_info, unknown, without_ttls),
         (no_info, "-NOPERM", None),
         (counted, "-NOPERM", None),
@@ -157,7 +157,7 @@ fn running_server_gives_the_deadlines_or_the_hash_is_reported() {
 
         let code = if expected.is_some() { 0 } else { 2 };
         let (_, stderr) = import(&server, &["--from-redis", &format!("{url}/0")], b"", code);
-        assert_eq!(stderr.contains("its fields may have TTLs"), expected.is_none(), "{stderr}");
+        assert_eq!(stderr.contains("\"h\" cannot be read"), expected.is_none(), "{stderr}");
 
         let found = RespClient::connect(&server).query("HMGET h a b; HPTTL h FIELDS 2 a b");
         assert_eq!(found, expected.unwrap_or("[nil nil]; [:-2 :-2]"), "{info:?} {reply:?}");

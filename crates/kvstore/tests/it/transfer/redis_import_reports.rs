@@ -79,6 +79,7 @@ fn collection_that_fails_halfway_is_not_counted_as_stored() {
         ("SCAN", "*2\r\n+0\r\n*1\r\n$1\r\nk"),
         ("TYPE", "+set"),
         ("PTTL", ":-1"),
+        ("SSCAN k 1", "-WRONGTYPE"),
         ("SSCAN k 0", &format!("*2\r\n+1\r\n*2000{}", "\r\n$1\r\na".repeat(2_000))),
     ]);
     assert_eq!(import(&server, &["--from-redis", &url], b"", 2).0, "0 entries stored, 1 skipped\n");

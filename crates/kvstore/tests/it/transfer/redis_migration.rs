@@ -320,10 +320,12 @@ fn restricted_user_imports_the_keys_that_it_may_read() {
     let url = source.url().replace("//", "//mover:pw@");
     let (server, _dir) = start(&[]);
     let (_, stderr) = import(&server, &["--from-redis", &url], b"", 2);
+    assert!(stderr.contains("the function libraries cannot be read"), "{stderr}");
+    let keys_only = ["--from-redis", &url, "--accept-loss", "functions"];
+    let (_, stderr) = import(&server, &keys_only, b"", 2);
     assert!(stderr.contains("the key \"secret\" cannot be read: NOPERM"), "{stderr}");
-    assert!(stderr.contains("function libraries were not checked"), "{stderr}");
-    let (stdout, _) = import(&server, &["--from-redis", &url, "--skip-invalid"], b"", 0);
-    assert_eq!(stdout, "2 entries stored, 2 skipped\n");
+    let (stdout, _) = import(&server, &[&keys_only[..], &["--skip-invalid"]].concat(), b"", 0);
+    assert_eq!(stdout, "2 entries stored, 1 skipped\n");
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("GET app:a; PERSIST app:a; SELECT 3; SMEMBERS app:b"), "1; :1; +OK; [3]");
 
@@ -372,7 +374,7 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
     );
     let appended =
         br#"{"db":1,"key":"a","ttl":-1,"type":"string","value":"1"} {"key":"b","value":"2"}"#;
-    assert_eq!(import(&server, &["-"], appended, 0).0, "2 entries stored\n");
+    assert_eq!(import(&server, &["-", "--keep-extra-keys"], appended, 0).0, "2 entries stored\n");
     // These inputs resemble Redis dumps but must be imported as ordinary maps of keys to JSON
     // objects. The first has `--format map`, and the second has a type that Redis does not have.
     import(&server, &["-", "--format", "map"], map, 0);

@@ -17,11 +17,11 @@ struct TwoMasters {
 impl TwoMasters {
     fn start(start: fn(&[&str]) -> anyhow::Result<RedisServer>) -> Self {
         let [(first, _), (other, bus)] = [(); 2].map(|()| {
-            let bus = free_port().unwrap().to_string();
+            let bus = free_port().expect("a port is free").to_string();
             let timeout = ["--cluster-node-timeout", "300000"];
             let flags =
                 [&["--cluster-enabled", "yes", "--cluster-port", &bus][..], &timeout].concat();
-            (start(&flags).unwrap(), bus)
+            (start(&flags).expect("Redis starts"), bus)
         });
         let mut servers = Move::from(first);
         let mut other_wire = RespClient::connect_to_port(other.port());

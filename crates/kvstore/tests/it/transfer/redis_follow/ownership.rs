@@ -14,7 +14,8 @@ use crate::{
 };
 
 fn filled(backend: Backend) -> Move {
-    let mut servers = Move::with_backend(RedisServer::start(&[]).unwrap(), backend, &[]);
+    let mut servers =
+        Move::with_backend(RedisServer::start(&[]).expect("Redis starts"), backend, &[]);
     succeed(
         &mut servers.source,
         &format!("SET a old; SET b old; {}", add("list", "jobs", 0..2_500)),

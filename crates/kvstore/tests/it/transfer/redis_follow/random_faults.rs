@@ -80,8 +80,8 @@ fn inject(fault: Fault, servers: &mut Move) {
         }
         Fault::ForeignDelete => assert_eq!(servers.target.query("SELECT 9; DEL passes"), "+OK; :1"),
         Fault::SourceRestart => {
-            servers.redis.kill().unwrap();
-            servers.redis.restart().unwrap();
+            servers.redis.kill().expect("Redis is running");
+            servers.redis.restart().expect("Redis starts");
             documented_url(&servers.redis);
             servers.source = RespClient::connect_to_port(servers.redis.port());
         }
@@ -90,7 +90,8 @@ fn inject(fault: Fault, servers: &mut Move) {
 
 /// Returns whether the import has exited with 0.
 fn run(backend: Backend, faults: &[Fault], random: &mut StdRng) -> bool {
-    let mut servers = Move::with_backend(RedisServer::start(&[]).unwrap(), backend, &[]);
+    let mut servers =
+        Move::with_backend(RedisServer::start(&[]).expect("Redis starts"), backend, &[]);
     succeed(&mut servers.source, &add("list", "queue", 0..1_500));
     let mut import = servers.follow(&documented_url(&servers.redis), &["--retry-for", "240"]);
 
@@ -110,9 +111,13 @@ fn run(backend: Backend, faults: &[Fault], random: &mut StdRng) -> bool {
         }
     }
 
-    import.0.signal(Signal::INT).unwrap();
-    let code = import.0.blocking_wait().unwrap().code();
-    let context = format!("seed {}, {backend:?}, {faults:?}: {}", seed(), import.0.log().unwrap());
+    import.0.signal(Signal::INT).expect("the import runs");
+    let code = import.0.blocking_wait().expect("the import runs").code();
+    let context = format!(
+        "seed {}, {backend:?}, {faults:?}: {}",
+        seed(),
+        import.0.log().expect("the import runs")
+    );
     if code == Some(0) {
         succeed(&mut servers.source, "SET later 1 PX 150");
         eventually("the short TTLs have passed", || servers.source.query("EXISTS later") == ":0");

@@ -21,6 +21,7 @@ fn import(
     code: i32,
 ) -> String {
     succeed(&mut servers.source, &format!("FLUSHALL; {KEYS}; {setup}"));
+    succeed(&mut servers.target, "FLUSHALL");
     restricted_url(&servers.redis);
     let relay = Relay::start(servers.redis.port());
     relay.before(point, change);

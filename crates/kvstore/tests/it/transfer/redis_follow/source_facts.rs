@@ -123,8 +123,9 @@ fn lost_data_connection_causes_no_scan() {
 
 /// Fills Redis with 20 MB of expiring keys, and leaves it a twentieth of its memory.
 fn nearly_full() -> Move {
-    let mut servers =
-        Move::from(RedisServer::start(&["--maxmemory-policy", "volatile-lru"]).unwrap());
+    let mut servers = Move::from(
+        RedisServer::start(&["--maxmemory-policy", "volatile-lru"]).expect("Redis starts"),
+    );
     let value = "x".repeat(8_000);
     for number in 0..1_500 {
         succeed(&mut servers.source, &format!("SET session:{number} {value} EX 5000"));
@@ -135,8 +136,11 @@ fn nearly_full() -> Move {
     }
 
     let info = servers.source.query("INFO memory");
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
-    let limit = used.parse::<u64>().unwrap() * 21 / 20;
+    let used = info
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"))
+        .expect("INFO has the memory");
+    let limit = used.parse::<u64>().expect("INFO has the memory") * 21 / 20;
     succeed(&mut servers.source, &format!("CONFIG SET maxmemory {limit}"));
     servers
 }

@@ -37,7 +37,7 @@ pub(crate) struct StoredEntry {
 }
 
 impl StoredEntry {
-    pub(crate) const fn as_found(&self) -> FoundEntry {
+    pub(in crate::import::redis) const fn as_found(&self) -> FoundEntry {
         FoundEntry { revision: self.revision, may_have_field_ttls: self.may_have_field_ttls }
     }
 }
@@ -122,7 +122,7 @@ impl TargetServer {
     }
 
     /// Passes the fields of a hash to `visit`. Returns `false` if the key holds another type.
-    pub(crate) fn read_fields(
+    pub(in crate::import::redis) fn read_fields(
         &self,
         key: &Key,
         mut visit: impl FnMut(RedisElement),

@@ -228,8 +228,8 @@ fn only_the_marker_of_redis_cli_may_follow_the_end() {
 fn unknown_versions_and_types_are_named() {
     for (file, name) in [
         (&b"REDIS0005"[..], "version 5,"),
-        (b"REDIS0016", "version 16,"),
-        (b"VALKEY081", "version 81,"),
+        (b"REDIS0018", "version 18,"),
+        (b"VALKEY082", "version 82,"),
         (b"REDIS0015\x21", "type 33 at byte 9,"),
         (b"REDIS0012\x16", "type 22 at byte 9,"),
         (b"VALKEY080\x18", "type 24 at byte 9,"),

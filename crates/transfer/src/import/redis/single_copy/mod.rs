@@ -8,7 +8,7 @@ use super::{
     libraries::{LIBRARIES_CHANGED, SourceLibraries},
     missing_keys::{report_evictions, report_missing_keys},
     selection::KeySelection,
-    server::RedisSource,
+    server::{RedisSource, SourceChanges},
     server_history::SWAPPED,
     writer::{RedisWriter, Skips},
 };
@@ -41,7 +41,9 @@ pub(super) fn copy_once(
     batcher.wait_until_stored()?;
 
     // The source may have lost a key between the first check and the scan.
-    if let (Some(target), Some(latest)) = (target, latest_earlier_revision) {
+    if let (Some(target), Some(latest)) = (target, latest_earlier_revision)
+        && source.changes != SourceChanges::Ignore
+    {
         check_against_server(source, target, &scope, |entry| entry.revision <= latest)?;
     }
     source.check_slots()?;
