@@ -6,8 +6,9 @@ use super::{Move, documented_url, kill_tracker};
 use crate::{
     support::{
         backend::{Backend, TestStorage, test_each_backend},
+        cluster_nodes::TestCluster,
         collections::{add, metric, succeed},
-        resp_client::RespClient,
+        resp_client::{LISTEN, RespClient},
         running::eventually,
     },
     transfer::redis_migration::contents,
@@ -54,6 +55,24 @@ fn write_of_another_program_stops_the_import(backend: Backend) {
     }
 }
 
+#[test]
+fn follower_of_a_cluster_can_be_the_destination() {
+    let mut servers = filled(Backend::Embedded);
+    let cluster = TestCluster::new(3).started(&LISTEN);
+    let [leader, follower, _] = cluster.roles();
+    servers.target = RespClient::connect(cluster.server(leader));
+    let (url, flags) = (documented_url(&servers.redis), ["--url", &cluster.server(follower).url]);
+
+    let import = servers.follow(&url, &flags);
+    succeed(&mut servers.source, "LPOP jobs; SET a new; DEL b");
+    import.finish(0);
+    assert_eq!(servers.target.query("LLEN jobs; MGET a b"), ":2499; [new nil]");
+
+    let import = servers.follow(&url, &flags);
+    succeed(&mut servers.target, "LPOP jobs");
+    assert!(import.finish(2).contains("another program"));
+}
+
 /// Without a feed, only the conditions of the writes protect the new values.
 #[test]
 fn newer_values_are_neither_replaced_nor_deleted() {
@@ -87,8 +106,8 @@ fn store_without_a_feed_is_listed_in_the_last_pass() {
 
 #[test]
 fn writes_that_kvstore_has_lost_are_made_again() {
-    let saves: [fn(&mut Move); 3] = [|servers| servers.back_up_target(), Move::save_target, |_| {}];
-    for (save, flags) in saves.into_iter().zip([&["--keep-extra-keys"][..], &[], &[]]) {
+    let saves: [fn(&mut Move); 3] = [|_| {}, Move::save_target, |servers| servers.back_up_target()];
+    for (save, flags) in saves.into_iter().zip([&[][..], &[], &["--keep-extra-keys"]]) {
         let mut servers = filled(Backend::Embedded);
         // No key is small enough to serve as a sample.
         let large = "x".repeat(20_000);
