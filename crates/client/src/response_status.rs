@@ -131,7 +131,7 @@ impl BufferedResponse {
     }
 
     /// Returns the time of the `Date` header, or else this machine's time.
-    fn sent_at(&self) -> jiff::Timestamp {
+    pub(crate) fn sent_at(&self) -> jiff::Timestamp {
         self.date_header("date").unwrap_or_else(jiff::Timestamp::now)
     }
 

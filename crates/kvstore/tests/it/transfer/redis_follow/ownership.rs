@@ -134,7 +134,7 @@ fn expired_and_evicted_copies_are_written_again() {
     succeed(&mut servers.target, "DEL cache:a");
     servers.wait_for("EXISTS short", ":0");
     succeed(&mut servers.source, "SET cache:a 2; SET short 2");
-    import.finish(0);
+    assert!(import.finish(0).contains("1 entry is"));
     assert_eq!(servers.target.query("MGET cache:a short"), "[2 2]");
 }
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvstore_client::{Backoff, Change, Changes, Client, ClientError, PageQuery, Pages, RawPage};
 use kvstore_storage::CacheSettings;
@@ -214,10 +214,10 @@ fn explain_listing(error: ClientError, prefix: &str) -> anyhow::Error {
     if error.status() != Some(FORBIDDEN) {
         return error.into();
     }
-    anyhow::Error::new(error).context(format!(
+    anyhow!(
         "the token may not list the keys with the prefix {prefix:?}, which the import checks. Allow \
          that, or select fewer keys. Without --follow, you can also use --keep-extra-keys"
-    ))
+    )
 }
 
 fn parse_page(page: &RawPage) -> anyhow::Result<Vec<StoredEntry>> {

@@ -287,6 +287,10 @@ impl<'a> Mirror<'a> {
         self.databases.get(&database).map_or(0, |keys| keys.len() as u64)
     }
 
+    pub(super) fn cached_copies(&self) -> u64 {
+        self.proof.cached_copies(&self.ledger)
+    }
+
     pub(super) fn states(&self) -> impl Iterator<Item = &KeyState> {
         self.databases.values().flat_map(HashMap::values).map(|known| &known.state)
     }

@@ -239,6 +239,7 @@ impl Follower<'_> {
     fn finish(&mut self) -> anyhow::Result<()> {
         let skipped: Vec<String> = self.skipped_keys().cloned().collect();
         let stored = self.mirror.states().filter(|state| state.fingerprint().is_some()).count();
+        let cached = self.mirror.cached_copies();
         let Mirror { source, batcher, selection, .. } = &mut self.mirror;
 
         // A replica may have lost its master in the meantime.
@@ -248,8 +249,13 @@ impl Follower<'_> {
         }
 
         let (entries, skipped) = (stored as u64, batcher.totals.skipped);
-        batcher.totals =
-            ImportTotals { lines: entries + skipped, entries, skipped, ..ImportTotals::default() };
+        batcher.totals = ImportTotals {
+            lines: entries + skipped,
+            entries,
+            skipped,
+            cached,
+            ..ImportTotals::default()
+        };
         batcher.advance(PLACEHOLDER_BYTES);
         self.libraries.copy(&mut RedisWriter::new(batcher, selection))?;
         batcher.wait_until_stored()?;
