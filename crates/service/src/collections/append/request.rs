@@ -38,7 +38,7 @@ pub struct AppendExtras {
     /// An element that was not sent as JSON. It follows the others.
     pub attached: Option<Element>,
     pub stage: Option<AppendStage>,
-    /// What the key must satisfy before the append.
+    /// The precondition for the key.
     pub condition: Option<Condition>,
     pub is_from_redis: bool,
 }

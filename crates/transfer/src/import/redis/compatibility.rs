@@ -47,7 +47,7 @@ pub(super) fn notes(
              that the events your applications need exist"
         )),
         Err(_) => notes.push(
-            "the check for keyspace notifications was skipped, because Redis did not answer CONFIG GET"
+            "the check for keyspace notifications was skipped, because Redis has refused CONFIG GET"
                 .to_owned(),
         ),
     }

@@ -12,7 +12,7 @@ pub(super) struct TargetKey {
     pub(super) key: Key,
     pub(super) redis_name: Option<String>,
     pub(super) expiry: Option<Ttl>,
-    /// What the key must satisfy before an import that follows its source replaces it.
+    /// The precondition of the write, if the import follows its source.
     pub(super) condition: Option<Condition>,
 }
 

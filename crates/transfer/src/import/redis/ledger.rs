@@ -37,7 +37,7 @@ pub(super) struct Repair {
     pub(super) rejection: Option<String>,
 }
 
-/// What has happened to a write of the import.
+/// The result of a write of the import.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteResult {
     Applied,

@@ -36,7 +36,7 @@ impl ServerInfo {
     }
 
     /// Reads INFO again, and adapts the replies of the connection to the free memory. Fails if the server
-    /// has answered before and now refuses.
+    /// has replied before and now refuses.
     pub(super) fn refresh(&mut self, connection: &mut RedisConnection) -> anyhow::Result<()> {
         match connection.run(&cmd("INFO"))? {
             Ok(text) => self.text = text,

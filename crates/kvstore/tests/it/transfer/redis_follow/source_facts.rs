@@ -1,4 +1,4 @@
-//! Tests that an import asks its source instead of guessing, and fails without an answer.
+//! Tests that an import asks its source instead of guessing, and fails without a reply.
 
 use kvstore_testkit::RedisServer;
 

@@ -14,6 +14,6 @@ pub(crate) fn check_key_error(error: &str) -> anyhow::Result<()> {
         "MOVED" | "ASK" => bail!("Redis has replied {error}, so {MOVING_SLOTS}"),
         "NOPERM" if !error.contains("to run") => Ok(()),
         "NOPERM" => bail!("{error}; allow the Redis user that command, or import an RDB file"),
-        _ => bail!("Redis has not answered ({error}); try again, or import an RDB file"),
+        _ => bail!("Redis has rejected the read ({error}); try again, or import an RDB file"),
     }
 }

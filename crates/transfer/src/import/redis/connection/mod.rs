@@ -25,7 +25,7 @@ use self::{
 const PASSING_ERRORS: [&str; 5] = ["BUSY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN"];
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The source has not answered, but may do so later.
+/// The source has not responded, but may do so later.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct SourceUnavailable(String);

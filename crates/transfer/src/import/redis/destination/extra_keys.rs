@@ -46,7 +46,7 @@ impl ExtraKeys {
         };
         bail!(
             "kvstore has {keys}. If such keys remain from an earlier import, delete them or start \
-             with an empty store. To keep them beside the imported keys, use --keep-extra-keys"
+             with an empty store. To keep them alongside the imported keys, use --keep-extra-keys"
         )
     }
 }
