@@ -21,10 +21,12 @@ pub enum Loss {
     UnseenKeys,
     OtherMasters,
     MemberTtls,
+    Functions,
+    EvictedKeys,
 }
 
 impl Loss {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::ExtraFields,
         Self::RepeatedKeys,
         Self::TimeZones,
@@ -35,6 +37,8 @@ impl Loss {
         Self::UnseenKeys,
         Self::OtherMasters,
         Self::MemberTtls,
+        Self::Functions,
+        Self::EvictedKeys,
     ];
 
     /// Returns the value of `--accept-loss`.
@@ -51,6 +55,8 @@ impl Loss {
             Self::UnseenKeys => "unseen-keys",
             Self::OtherMasters => "other-masters",
             Self::MemberTtls => "member-ttls",
+            Self::Functions => "functions",
+            Self::EvictedKeys => "evicted-keys",
         }
     }
 
@@ -68,6 +74,8 @@ impl Loss {
             Self::UnseenKeys => "Import a source that may show only some of its keys",
             Self::OtherMasters => "Import only one of the masters of a Redis cluster",
             Self::MemberTtls => "Import a server that does not show when members expire",
+            Self::Functions => "Import a Redis server whose function libraries cannot be read",
+            Self::EvictedKeys => "Import a Redis server that evicts keys in the meantime",
         }
     }
 

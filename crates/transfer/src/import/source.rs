@@ -82,11 +82,12 @@ impl ImportSource {
         self,
         with_metadata: bool,
         rows: RowOptions,
-        target: Option<Client>,
+        target: Option<(Client, TargetServer)>,
         batcher: Batcher,
     ) -> anyhow::Result<()> {
-        let large_lines = target.clone().map(LargeLineLimit::of_server).unwrap_or_default();
-        self.spawn(with_metadata, rows, large_lines, target.map(TargetServer::new), batcher)
+        let (client, target) = target.unzip();
+        let large_lines = client.map(LargeLineLimit::of_server).unwrap_or_default();
+        self.spawn(with_metadata, rows, large_lines, target, batcher)
     }
 
     /// Starts reading for a check, which asks the server only for its limits.
@@ -146,7 +147,7 @@ impl ImportSource {
                 read_input(input, format, rows, parse_mode, large_lines, batcher)?;
             }
             Self::RedisDump(input, format, selection) => {
-                redis::read_dump(input.reader(), format, selection, batcher)?;
+                redis::read_dump(input, format, target, selection, batcher)?;
             }
             Self::Redis(redis, selection) => redis::read_server(redis, target, selection, batcher)?,
         }

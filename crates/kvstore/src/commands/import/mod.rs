@@ -1,6 +1,7 @@
 //! `kvstore import`: parses the options, runs the import with `kvstore_transfer`, and prints the
 //! result.
 
+mod redis_args;
 mod row_args;
 
 use std::{
@@ -18,7 +19,7 @@ use kvstore_transfer::{
     SourceChanges,
 };
 
-use self::row_args::RowArgs;
+use self::{redis_args::RedisArgs, row_args::RowArgs};
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
@@ -88,9 +89,9 @@ pub(super) struct ImportCommand {
     /// Put the password in the variable `REDISCLI_AUTH`, because other local users can see the URL.
     ///
     /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
-    /// belongs to a cluster with several masters, the command warns you and exits with code 2,
-    /// because it reads only one server. In that case, run the import once for each master, and add
-    /// `--skip-invalid` to avoid that exit code.
+    /// belongs to a cluster with several masters, the command exits with code 2, because it reads
+    /// only one server. In that case, run the import once for each master with
+    /// `--accept-loss other-masters`.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
 
@@ -98,7 +99,8 @@ pub(super) struct ImportCommand {
     ///
     /// The import also copies deletions and changed TTLs, and it prints its backlog. Stop the programs
     /// that write to Redis, and then press Ctrl-C or send SIGTERM. The import makes a last pass, and
-    /// exits with code 0 if the copy is complete. A second signal aborts it.
+    /// exits with code 0 if the copy is complete. A second signal aborts it. It stops if
+    /// another program writes one of its keys in kvstore, or if Redis restarts.
     #[arg(long, requires = "from_redis", conflicts_with_all = ["file", "dry_run"], help_heading = "Input options")]
     pub(super) follow: bool,
 
@@ -112,6 +114,9 @@ pub(super) struct ImportCommand {
     /// Import only the keys of a Redis server or dump that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN", help_heading = "Input options")]
     pattern: Option<String>,
+
+    #[command(flatten)]
+    redis: RedisArgs,
 
     /// Restore the metadata from `export --with-metadata` into an empty store
     ///
@@ -237,6 +242,7 @@ impl ImportCommand {
             redis_password: settings::variable("REDISCLI_AUTH"),
             source_changes: self.source_changes(),
             pattern: self.pattern.clone(),
+            keeps_extra_keys: self.redis.keep_extra_keys,
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,
             resume: self.resume,
@@ -265,7 +271,7 @@ impl ImportCommand {
         let retry_hint = if report.can_resume {
             "to continue, run the same command with --resume"
         } else if self.follow {
-            START_OVER
+            "another import would overwrite each key that Redis has"
         } else {
             "it is safe to run the import again"
         };

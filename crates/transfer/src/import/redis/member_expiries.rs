@@ -1,4 +1,4 @@
-//! Collects the expiry times that KeyDB and Dragonfly give to the members of collections.
+//! Collects the expiry times that Redis 8.12, KeyDB and Dragonfly give to the members of collections.
 //!
 //! KeyDB writes them after their collection, which an import has sent by then. The pass that
 //! validates an RDB file therefore collects them, and the import looks them up.

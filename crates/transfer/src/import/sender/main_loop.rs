@@ -18,10 +18,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     append::send_append,
+    conditional_append::send_conditional_append,
     error::SendError,
     in_flight::InFlightBatches,
     items::send_batch,
     libraries::send_libraries,
+    receipts::Receipts,
     rejection::{RejectedLine, with_key},
     retrying::{RetryingSender, SendResult},
     stored_prefix::StoredPrefix,
@@ -48,6 +50,14 @@ pub enum ImportOutcome {
     Done(ImportTotals),
     /// A signal stopped the import.
     Interrupted(ImportTotals),
+}
+
+/// The means to send requests to the server.
+pub(crate) struct ServerLink {
+    pub(crate) client: Client,
+    pub(crate) outage: OutageTracker,
+    /// Set if the writes are conditional.
+    pub(crate) receipts: Option<Arc<Receipts>>,
 }
 
 /// Sends the batches of an import and tracks which of them are stored.
@@ -90,8 +100,7 @@ struct FinishedSend {
 
 impl BatchSender {
     pub(crate) fn new(
-        client: Client,
-        outage: OutageTracker,
+        ServerLink { client, outage, receipts }: ServerLink,
         on_invalid: OnInvalid,
         state: ImportState,
         file: Option<ResumeFile>,
@@ -105,6 +114,7 @@ impl BatchSender {
             on_invalid,
             state.idempotency_prefix.clone(),
             restores_metadata.then_some(state.applied_revision),
+            receipts,
         );
 
         Self {
@@ -207,6 +217,9 @@ impl BatchSender {
 
         self.tasks.spawn(async move {
             let result = match (&batch.append, plan) {
+                (Some(request), _) if let Some(receipts) = &sender.receipts => {
+                    send_conditional_append(&sender, receipts, &batch, request).await
+                }
                 (Some(request), Some(plan)) => send_append(&sender, &batch, request, plan).await,
                 _ if !batch.libraries.is_empty() => send_libraries(&sender, &batch).await,
                 _ => send_batch(&sender, &batch, &skipped_lines).await,
