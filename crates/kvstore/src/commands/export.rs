@@ -161,13 +161,17 @@ impl ExportCommand {
 
         let destination = export.open_destination(client.url())?;
         if let Some(resume_key) = destination.resume_key()? {
-            notify(&format!("resuming after the key {resume_key:?}"));
+            writeln!(streams::stderr(), "resuming after the key {resume_key:?}")?;
         } else if self.resume && export.reads_snapshot() {
-            notify(
-                "only an export with --allow-changes can be continued; starting from the beginning",
-            );
+            writeln!(
+                streams::stderr(),
+                "only an export with --allow-changes can be continued; starting from the beginning"
+            )?;
         } else if self.resume {
-            notify("found no interrupted export for this file; starting from the beginning");
+            writeln!(
+                streams::stderr(),
+                "found no interrupted export for this file; starting from the beginning"
+            )?;
         }
 
         let frontend = TerminalFrontend(self.progress_mode(&export));
@@ -214,13 +218,13 @@ impl ExportCommand {
 
         let outcome = result.map_err(|error| suspend_after_error(error, exported))?;
         if outcome == PassOutcome::Interrupted {
-            notify(&format!("interrupted; {}", exported.suspend()));
+            writeln!(streams::stderr(), "interrupted; {}", exported.suspend())?;
             return Ok(Exit::Interrupted);
         }
 
         exported.publish()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
-        self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())));
+        self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
 
         let problems = problems(exported);
         ensure!(problems.is_empty(), "{}", problems.join(". In addition, "));
@@ -228,12 +232,15 @@ impl ExportCommand {
     }
 
     /// Prints the summary to stdout, or to stderr if the entries are written to stdout.
-    fn print_summary(&self, export: &kvstore_transfer::ExportOptions, text: &str) {
+    fn print_summary(
+        &self,
+        export: &kvstore_transfer::ExportOptions,
+        text: &str,
+    ) -> io::Result<()> {
         if export.to_stdout() && !self.dry_run {
-            notify(text);
+            writeln!(streams::stderr(), "{text}")
         } else {
-            // The export is finished whether or not anyone reads this.
-            let _ = writeln!(io::stdout(), "{text}");
+            writeln!(streams::stdout(), "{text}")
         }
     }
 
@@ -247,11 +254,6 @@ impl ExportCommand {
             self.progress
         }
     }
-}
-
-/// Prints a message to stderr. A message that cannot be written must not change the export's result.
-fn notify(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// Returns the reasons why a finished export is not an exact copy of its range.

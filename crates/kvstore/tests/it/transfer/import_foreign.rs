@@ -259,8 +259,7 @@ fn consul_export_is_imported() {
         "{}",
         text(&output.stderr)
     );
-    let output =
-        server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
+    let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
     assert_eq!(expect_exit(&output, 0), "1 entry stored, 2 skipped\n");
     assert!(
         text(&output.stderr).contains("item 2: invalid key \"\": the key is empty"),
