@@ -57,12 +57,12 @@ fn expired_hash_fields_are_dropped_in_every_layout() {
 }
 
 #[test]
-fn base_of_an_append_only_file_needs_skip_invalid() {
+fn base_of_an_append_only_file_needs_an_accepted_loss() {
     let (server, _dir) = start(&[]);
     let file = rdb(&[b"REDIS0010\xfa\x08aof-base\xc0\x01\0\x01a\x011"]);
     assert!(import(&server, &["-"], &file, 2).1.contains("lacks all later writes"));
     assert_eq!(RespClient::connect(&server).query("GET a"), "nil");
-    import(&server, &["-", "--skip-invalid"], &file, 0);
+    import(&server, &["-", "--accept-loss", "unseen-keys"], &file, 0);
     assert_eq!(RespClient::connect(&server).query("GET a"), "1");
 }
 

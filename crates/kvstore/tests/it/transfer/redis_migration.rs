@@ -380,7 +380,7 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
     import(&server, &["-", "--format", "map"], map, 0);
     let mixed = br#"{"title":{"type":"string","value":"x"},"size":{"type":"int","value":3}}"#;
     import(&server, &["-"], mixed, 2);
-    import(&server, &["-", "--skip-invalid"], mixed, 0);
+    import(&server, &["-", "--format", "map"], mixed, 0);
     assert_eq!(wire.query("HGET visits type; HGET title type"), "string; string");
 }
 
