@@ -230,7 +230,7 @@ fn unknown_versions_and_types_are_named() {
         (&b"REDIS0005"[..], "version 5,"),
         (b"REDIS0018", "version 18,"),
         (b"VALKEY082", "version 82,"),
-        (b"REDIS0015\x21", "type 33 at byte 9,"),
+        (b"REDIS0017\x24", "type 36 at byte 9,"),
         (b"REDIS0012\x16", "type 22 at byte 9,"),
         (b"VALKEY080\x18", "type 24 at byte 9,"),
         (b"REDIS0009\xc9", "type 201 at byte 9,"),
