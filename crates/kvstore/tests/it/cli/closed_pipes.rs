@@ -64,6 +64,7 @@ fn closed_pipe_changes_no_exit_code() {
 
 /// Returns the files below a directory.
 fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
-    let paths = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.unwrap().path());
+    let paths =
+        std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("a file").path());
     paths.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()
 }
