@@ -62,6 +62,10 @@ pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
 pub(crate) const EXPORT_COLLECTION_ATTEMPTS_MAX: u32 = 3;
 /// The maximum number of snapshots that an export starts to read, if the server fails during each.
 pub(crate) const EXPORT_SNAPSHOT_ATTEMPTS_MAX: u32 = 5;
+/// If a pipe takes longer for one part of a snapshot, the other parts wait in a temporary file.
+pub(crate) const EXPORT_OUTPUT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+/// The maximum size of that file, so that a pager cannot fill the disk with a large store.
+pub(crate) const EXPORT_READ_AHEAD_BYTES_MAX: u64 = 2 << 30;
 /// The target size of the values in one reply from Redis. A larger value is fetched separately.
 pub(crate) const REDIS_FETCH_BYTES: usize = 4 << 20;
 /// The maximum number of elements that one request asks Redis for.

@@ -3,13 +3,16 @@
 //!
 //! A snapshot ends with its response. After a failure, the export therefore starts over with a new one,
 //! unless it has already written to an output that cannot be emptied, such as a pipe.
+//!
+//! The server does not wait long for a client. If the output is slow, the rest of the response therefore
+//! waits in a temporary file.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kvstore_client::{Backoff, ClientError, ExportPart, ExportStream, RawExportPart};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     chunk::UnresumableError,
@@ -26,12 +29,18 @@ use super::{
     state::ExportCheckpoint,
     target::{ChunkWriter, ExportTarget},
 };
-use crate::{frontend::MessageSink, limits::EXPORT_SNAPSHOT_ATTEMPTS_MAX};
+use crate::{
+    frontend::MessageSink,
+    limits::{EXPORT_OUTPUT_WAIT, EXPORT_READ_AHEAD_BYTES_MAX, EXPORT_SNAPSHOT_ATTEMPTS_MAX},
+};
 
 /// The status from a server that does not have the operation.
 const NOT_FOUND: u16 = 404;
 /// The status from a store whose shards have no common snapshot.
 const NOT_IMPLEMENTED: u16 = 501;
+
+const SLOW_OUTPUT: &str = "the output is read too slowly for the server, and the rest of the snapshot \
+    does not fit into a temporary file of 2 GiB; export to a file, or use --allow-changes";
 
 pub(super) struct SnapshotExport<'a> {
     pub(super) options: &'a ExportOptions,
@@ -84,7 +93,8 @@ impl SnapshotExport<'_> {
         fetcher: &mut PageFetcher<'_>,
         stream: ExportStream,
     ) -> anyhow::Result<PassOutcome> {
-        let mut source = PartSource::Server(Box::new(stream));
+        let mut source = PartSource::new(Some(stream), DeferredKeys::temporary(None), 0);
+        source.may_read_ahead = self.partial_file.is_none();
         let mut columns = None;
 
         // The header precedes all rows, so the parts wait in a file until all columns are known. CSV
@@ -96,7 +106,7 @@ impl SnapshotExport<'_> {
                 return Ok(outcome);
             }
             columns = Some(spool.columns.names().to_vec());
-            source = PartSource::Spool { file: spool.file, offset: 0, end: spool.end };
+            source = PartSource::new(None, spool.file, spool.end);
         }
 
         let sink = ExportSink::new(
@@ -148,12 +158,21 @@ async fn request_snapshot(
     monitor.run(request).await
 }
 
-enum PartSource {
-    Server(Box<ExportStream>),
-    Spool { file: DeferredKeys, offset: u64, end: u64 },
+/// The parts in a file, followed by those that the server has yet to send.
+struct PartSource {
+    file: DeferredKeys,
+    unread: Range<u64>,
+    /// `None` after the closing line.
+    stream: Option<ExportStream>,
+    /// Not set for a regular file, whose disk is only busy, and whose export can start over.
+    may_read_ahead: bool,
 }
 
 impl PartSource {
+    const fn new(stream: Option<ExportStream>, file: DeferredKeys, end: u64) -> Self {
+        Self { file, unread: 0..end, stream, may_read_ahead: false }
+    }
+
     /// Calls `write` for every part, on a blocking thread. No write is in progress when this returns.
     async fn for_each<S: Send + 'static>(
         &mut self,
@@ -163,8 +182,20 @@ impl PartSource {
     ) -> anyhow::Result<(S, PassOutcome)> {
         let mut writing = spawn_blocking(move || Ok(state));
         loop {
-            let received = monitor.run(self.next_part()).await;
-            let state: S = writing.await.context(WRITER_FAILED)??;
+            let mut received = monitor.run(self.next_part()).await;
+            let written = match timeout(EXPORT_OUTPUT_WAIT, &mut writing).await {
+                Ok(written) => written,
+                Err(_) => {
+                    if self.may_read_ahead
+                        && let Ok(RequestOutcome::Finished(part)) = received
+                    {
+                        let reading = async { self.read_ahead().await.map(|()| part) };
+                        received = monitor.run(reading).await;
+                    }
+                    writing.await
+                }
+            };
+            let state: S = written.context(WRITER_FAILED)??;
 
             let part = match received? {
                 RequestOutcome::Finished(Some(part)) => part,
@@ -176,17 +207,34 @@ impl PartSource {
     }
 
     async fn next_part(&mut self) -> anyhow::Result<Option<RawExportPart>> {
-        match self {
-            Self::Server(stream) => Ok(stream.next_part().await?),
-            Self::Spool { offset, end, .. } if offset == end => Ok(None),
-            Self::Spool { file, offset, .. } => {
-                let (DeferredItem::Lines(line), next_offset) = file.read(*offset)? else {
-                    bail!("the temporary copy of the snapshot is corrupt");
-                };
-                *offset = next_offset;
-                Ok(Some(RawExportPart(line.into())))
-            }
+        if self.unread.is_empty() {
+            return self.receive().await;
         }
+
+        let (DeferredItem::Lines(line), next_offset) = self.file.read(self.unread.start)? else {
+            bail!("the temporary copy of the snapshot is corrupt");
+        };
+        self.unread.start = next_offset;
+        Ok(Some(RawExportPart(line.into())))
+    }
+
+    async fn receive(&mut self) -> anyhow::Result<Option<RawExportPart>> {
+        let Some(stream) = &mut self.stream else { return Ok(None) };
+        let part = stream.next_part().await?;
+        if part.is_none() {
+            self.stream = None;
+        }
+        Ok(part)
+    }
+
+    /// Moves the rest of the response into the file.
+    async fn read_ahead(&mut self) -> anyhow::Result<()> {
+        while let Some(part) = self.receive().await? {
+            ensure!(self.unread.end <= EXPORT_READ_AHEAD_BYTES_MAX, SLOW_OUTPUT);
+            self.unread.end =
+                self.file.write_lines(self.unread.end, &part.0).context(SLOW_OUTPUT)?;
+        }
+        Ok(())
     }
 }
 

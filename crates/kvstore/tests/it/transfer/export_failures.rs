@@ -1,7 +1,7 @@
 //! Tests how an export of a snapshot is refused, ends early, and starts over.
 
 use std::{
-    io::Write,
+    io::{Read as _, Write},
     net::{TcpListener, TcpStream},
     process::{Output, Stdio},
 };
@@ -262,5 +262,28 @@ fn closed_pipe_for_messages_does_not_change_the_result() {
 
         assert_eq!(command.status().expect("an exit code").code(), Some(code), "{arguments:?}");
         assert_eq!(out.path().join("file").exists(), arguments[0] == "file", "{arguments:?}");
+    }
+}
+
+#[test]
+fn export_to_a_slow_pipe_ends_its_snapshot_early_and_is_complete() {
+    let (server, _dir) = start(&[]);
+    let value = "v".repeat(100_000);
+    let line = |n| format!("{{\"key\":\"k{n:03}\",\"value\":\"{value}\"}}\n");
+    let lines = String::from_iter((0..400).map(line));
+    expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
+
+    let exports = [(); 4].map(|()| {
+        let mut command = kvstore(&["export", "--url", &server.url]);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        child
+    });
+    eventually("a snapshot has ended", || {
+        server.http_get("/kv-store/v1/export/?prefix=none").contains(CLOSING_LINE)
+    });
+
+    for export in exports {
+        assert!(expect_exit(&export.wait_with_output().unwrap(), 0) == lines[1..]);
     }
 }
