@@ -135,6 +135,7 @@ impl ImportOptions {
 
         let (server_time, cache) = self.prepare(&source, &client, frontend).await?;
         start.state.check_age(server_time)?;
+        start.check_store(self, &client).await?;
 
         let initial_amount = ProgressAmount {
             entries: start.state.totals().entries,

@@ -1,7 +1,8 @@
 //! Decides whether an import starts from the beginning or resumes an interrupted run, and which
 //! state file it uses.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use kvstore_client::{Client, PageQuery};
 
 use super::{
     options::ImportOptions,
@@ -38,6 +39,45 @@ impl StartingPoint {
         }
 
         Ok(Self { state: fresh_state, file, is_resumed: false })
+    }
+
+    /// Fails if the import would continue in a store that has none of its earlier entries, such as a
+    /// new one at the same address.
+    pub(super) async fn check_store(
+        &self,
+        options: &ImportOptions,
+        client: &Client,
+    ) -> anyhow::Result<()> {
+        const FORBIDDEN: u16 = 403;
+
+        let totals = self.state.totals();
+        if totals.entries <= totals.cached {
+            return Ok(());
+        }
+
+        let query = PageQuery {
+            prefix: options.rows.prefix.clone(),
+            keys_only: true,
+            page_entries_max: Some(1),
+            ..PageQuery::default()
+        };
+        let mut pages = client.pages(&query);
+        loop {
+            let page = match pages.next_page().await {
+                // A token that may only write can resume too.
+                Err(error) if error.status() == Some(FORBIDDEN) => return Ok(()),
+                page => page?,
+            };
+
+            ensure!(
+                page.is_some(),
+                "the store has none of the entries that the interrupted import has stored; start \
+                 over without --resume"
+            );
+            if page.is_some_and(|entries| !entries.is_empty()) {
+                return Ok(());
+            }
+        }
     }
 
     /// Tells the user where the import starts, if the user may expect it to resume.

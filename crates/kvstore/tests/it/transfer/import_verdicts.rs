@@ -245,3 +245,44 @@ fn late_resume_is_refused_only_if_a_batch_may_be_stored_twice() {
     expect_exit(&resume("clean"), 0);
     assert_eq!(wire.query("LLEN clean"), ":3");
 }
+
+#[test]
+fn rows_that_a_stray_quote_has_joined_are_not_skipped_as_one() {
+    let (server, _dir) = start(&[]);
+    let import = |rows: &str| {
+        let table = format!("id,name\n1,Ada\n{rows}");
+        server.client(&["import", "-", "--key=id", "--skip-invalid"], table.as_bytes())
+    };
+
+    for rows in ["2,\"Bob\n3,Cy\n4,\"Ed, jr\"\n", "2,\"Bob\n3,Cy\n", "2,\"Bob\n3,6\",tall\n"] {
+        let output = import(rows);
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains("a stray quote"), "{output:?}");
+    }
+    for rows in ["2,\"Bo\"b\n", "2,\"Bob\n", ",\"two\nlines\"\n"] {
+        assert_eq!(expect_exit(&import(rows), 0), "1 entry stored, 1 skipped\n");
+    }
+}
+
+#[test]
+fn footer_of_psql_is_not_a_row() {
+    let (server, _dir) = start(&[]);
+    for table in ["id|name\n1|Ada\n2|Bob\n(2 rows)\n", "id\n1\n2\n(2 rows)\n"] {
+        let arguments = ["import", "-", "--key=id", "--format=tsv", "--delimiter=|"];
+        let output = server.client(&arguments, table.as_bytes());
+        assert_eq!(expect_exit(&output, 0), "2 entries stored\n");
+        assert!(text(&output.stderr).contains("skipped the footer of psql"), "{output:?}");
+    }
+}
+
+#[test]
+fn resume_into_an_emptied_store_is_refused() {
+    let (server, dir) = start(&[]);
+    let state = format!("--state={}", dir.path().join("state").display());
+    expect_exit(&server.client(&["import", "-", &state], (lines(3) + "x\n").as_bytes()), 2);
+    take_entries(&server);
+
+    let output = server.client(&["import", "-", &state, "--resume"], lines(5).as_bytes());
+    expect_exit(&output, 2);
+    assert!(text(&output.stderr).contains("start over without --resume"), "{output:?}");
+}

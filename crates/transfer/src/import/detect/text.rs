@@ -19,8 +19,8 @@ use crate::{
 };
 
 const NO_DATABASE_HEADER: &str = "the first line must be a header with the column that --key \
-    names, or else with the columns `key` and `value`; check --key, and export with the option \
-    HEADER or add a line with the tab-separated column names";
+    names, or else with the columns `key` and `value`; check --key and --delimiter, which is \
+    a tab by default, and export with the option HEADER or add a line with the column names";
 
 pub(super) fn detect_from_text(
     reader: &mut dyn BufRead,

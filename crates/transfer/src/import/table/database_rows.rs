@@ -18,6 +18,7 @@ use super::{
     layout::ColumnLayout,
     parse_item,
     records::read_error,
+    row_checks::is_psql_footer,
 };
 use crate::{
     import::{
@@ -63,6 +64,12 @@ pub(super) fn read(
 
         let row = line.strip_suffix(line_break).or(line.strip_suffix(b"\n")).unwrap_or(&line);
         let parsed = if row.is_empty() {
+            ParsedLine::Blank
+        } else if syntax == TableSyntax::Literal
+            && str::from_utf8(row).is_ok_and(is_psql_footer)
+            && reader.fill_buf().is_ok_and(<[u8]>::is_empty)
+        {
+            batcher.note(format!("skipped the footer of psql in row {}", batcher.next_line()))?;
             ParsedLine::Blank
         } else {
             match convert_row(row, layout) {

@@ -28,8 +28,8 @@ use self::{
     items::{KeySpaces, RowItem},
     layout::ColumnLayout,
     number_probe::detect_decimal_separator,
-    records::{CsvReader, CsvRecord, read_error},
-    row_checks::{CUT_EXPORT, is_cut},
+    records::{CsvReader, CsvRecord, TEXT_AFTER_QUOTE, UNCLOSED_QUOTE, read_error},
+    row_checks::{CUT_EXPORT, check_cell_count, is_cut},
     skipped_rows::SkippedRows,
     syntax_check::SyntaxCheck,
 };
@@ -96,6 +96,17 @@ fn read_rows(
             bail!("row {row}: {reason}");
         }
 
+        if records.spans_lines
+            && let Ok(record) = &record
+            && let Some(reason) = stray_quote(record, layout)
+        {
+            batcher.flush()?;
+            bail!(
+                "row {row}: {reason}; a stray quote may have joined several rows, so this one \
+                 cannot be skipped"
+            );
+        }
+
         let outcome = match record {
             Ok(CsvRecord::End) => return Ok(()),
             Ok(CsvRecord::Cells(cells)) if records.is_unterminated && is_cut(layout, &cells) => {
@@ -121,6 +132,19 @@ fn read_rows(
             }
         };
         batcher.push(SourceRecord::from_entry(parsed))?;
+    }
+}
+
+/// Returns the error of a row that spans lines, if a stray quote can have caused it.
+fn stray_quote(record: &CsvRecord, layout: &ColumnLayout<'_>) -> Option<String> {
+    match record {
+        CsvRecord::Invalid(reason) if [TEXT_AFTER_QUOTE, UNCLOSED_QUOTE].contains(reason) => {
+            Some((*reason).to_owned())
+        }
+        CsvRecord::Cells(cells) if cells.iter().any(|cell| !cell.trim().is_empty()) => {
+            check_cell_count(layout, cells).err()
+        }
+        CsvRecord::Cells(_) | CsvRecord::Invalid(_) | CsvRecord::End => None,
     }
 }
 

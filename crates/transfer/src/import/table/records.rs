@@ -13,7 +13,8 @@ use crate::{
     limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX},
 };
 
-const TEXT_AFTER_QUOTE: &str = "unexpected text after a closing quote; enclose a cell that \
+pub(super) const UNCLOSED_QUOTE: &str = "a quoted cell is not closed before the end of the input";
+pub(super) const TEXT_AFTER_QUOTE: &str = "unexpected text after a closing quote; enclose a cell that \
     contains quotes in quotes, and double each quote inside it";
 
 /// The result of reading one row.
@@ -40,6 +41,8 @@ pub(super) struct CsvReader<'r> {
     is_after_cr: bool,
     /// Whether the input has ended without a line break after the last row.
     pub(super) is_unterminated: bool,
+    /// Whether the last row continues on a later line, inside quotes.
+    pub(super) spans_lines: bool,
     /// The indexes of the quoted cells in the last row.
     quoted: Vec<usize>,
     /// The bytes of the last row, if they are kept.
@@ -64,6 +67,7 @@ enum CsvParserState {
 struct PartialRow {
     cells: Vec<String>,
     quoted: Vec<usize>,
+    spans_lines: bool,
     cell: Vec<u8>,
     state: CsvParserState,
     error: Option<&'static str>,
@@ -81,6 +85,7 @@ impl<'r> CsvReader<'r> {
             whitespace,
             is_after_cr: false,
             is_unterminated: false,
+            spans_lines: false,
             quoted: Vec::new(),
             raw_row: None,
             bytes_read: 0,
@@ -149,6 +154,7 @@ impl<'r> CsvReader<'r> {
 
     fn end_row(&mut self, mut row: PartialRow) -> CsvRecord {
         self.quoted = std::mem::take(&mut row.quoted);
+        self.spans_lines = row.spans_lines;
         row.end(self.whitespace)
     }
 }
@@ -182,6 +188,10 @@ impl PartialRow {
     }
 
     fn push_quoted_byte(&mut self, byte: u8) {
+        // A line break only joins two lines if text follows it.
+        let is_line_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+        self.spans_lines |= self.cell.last().is_some_and(is_line_break) && !is_line_break(&byte);
+
         if byte == b'"' {
             self.state = CsvParserState::AfterQuote;
         } else {
@@ -235,7 +245,7 @@ impl PartialRow {
 
     fn end(mut self, whitespace: WhitespaceMode) -> CsvRecord {
         if self.state == CsvParserState::InQuotes {
-            return CsvRecord::Invalid("a quoted cell is not closed before the end of the input");
+            return CsvRecord::Invalid(UNCLOSED_QUOTE);
         }
         self.end_cell(whitespace);
         match self.error {

@@ -1,7 +1,10 @@
 //! Recognizes CSV rows that have the wrong number of cells or that are probably not data.
 
 use super::{header::CsvKind, layout::ColumnLayout, row::CsvRow};
-use crate::import::{loss::DataLoss, rows::suspect_keys::key_warning};
+use crate::{
+    import::{loss::DataLoss, rows::suspect_keys::key_warning},
+    table::number::is_digits,
+};
 
 const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";
 const OTHER_HEADER_WARNING: &str = "came from a row that looks like the header of another table";
@@ -27,7 +30,7 @@ pub(super) fn check_cell_count(layout: &ColumnLayout<'_>, cells: &[String]) -> R
     if count < layout.cells_min {
         let cause = match cells.first().map(|cell| cell.trim()) {
             Some("```") => "it ends a code block of Markdown, so remove it",
-            Some(cell) if cell.ends_with(" rows)") || cell == "(1 row)" => {
+            Some(cell) if is_psql_footer(cell) => {
                 "it is the footer of psql, so export with `psql --csv`"
             }
             _ => "the input may be truncated, or a cell may need quotes",
@@ -36,6 +39,12 @@ pub(super) fn check_cell_count(layout: &ColumnLayout<'_>, cells: &[String]) -> R
         return Err(format!("the row has {cells} but the header has {columns} columns; {cause}"));
     }
     Ok(())
+}
+
+/// Recognizes a line such as `(3 rows)`.
+pub(super) fn is_psql_footer(line: &str) -> bool {
+    let count = line.strip_prefix('(').and_then(|rest| rest.strip_suffix(" rows)"));
+    count.is_some_and(is_digits) || line == "(1 row)"
 }
 
 /// Returns whether a row that ends the input without a line break is the start of an exported row.
