@@ -270,7 +270,7 @@ impl ImportCommand {
     fn finish(&self, report: ImportReport) -> anyhow::Result<Exit> {
         let retry_hint = if report.can_resume {
             "to continue, run the same command with --resume"
-        } else if self.follow {
+        } else if self.follow && report.stored_totals.entries > 0 {
             "another import would overwrite each key that Redis has"
         } else {
             "it is safe to run the import again"

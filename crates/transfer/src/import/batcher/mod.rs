@@ -21,6 +21,7 @@ mod repeated_keys;
 pub(super) mod settings;
 
 use anyhow::Context;
+use kvstore_storage::CacheSettings;
 use kvstore_types::Key;
 
 use self::{
@@ -247,7 +248,7 @@ impl Batcher {
     }
 
     fn count_if_cached(&mut self, key: &Key) {
-        if self.settings.cache.as_ref().is_some_and(|cache| cache.covers(key.as_str())) {
+        if self.cache().is_some_and(|cache| cache.covers(key.as_str())) {
             self.totals.cached += 1;
         }
     }
@@ -445,6 +446,11 @@ impl Batcher {
         anyhow::ensure!(!self.settings.stops_at_loss, "the input: {reason}");
         self.totals.refused += 1;
         self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
+    }
+
+    /// Returns the keys that the destination may evict.
+    pub(super) const fn cache(&self) -> Option<&CacheSettings> {
+        self.settings.cache.as_ref()
     }
 
     pub(super) fn accepts(&self, loss: Loss) -> bool {

@@ -198,10 +198,6 @@ impl Ledger {
         self.copies.get_mut(key)
     }
 
-    pub(super) fn copied_keys(&self) -> impl Iterator<Item = &Key> {
-        self.copies.keys()
-    }
-
     /// Returns the copies that a listing has not shown.
     pub(super) fn unlisted_copies(&self, listing: u32) -> Vec<Key> {
         let unlisted = self.copies.iter().filter(|(_, copy)| copy.listing != listing);

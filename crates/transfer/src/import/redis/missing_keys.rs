@@ -15,6 +15,13 @@ pub(super) fn report_missing_keys(
     if let Some(warning) = source.info.version_warning() {
         batcher.note(warning)?;
     }
+    // Redis evicts before it runs a command, so the first INFO already counts these keys.
+    if let Some(count @ 1..) = source.info.number("evicted_keys") {
+        batcher.note(format!(
+            "Redis has already evicted {}; if it is full, connecting to it may have caused that",
+            kvstore_text::counted(count, "key", "keys")
+        ))?;
+    }
 
     if source.slots.as_ref().is_some_and(|slots| !slots.are_all()) {
         let reason = "this Redis Cluster node has only some of the keys; import from each master";

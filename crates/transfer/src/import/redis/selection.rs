@@ -1,5 +1,6 @@
 //! Applies `--match` and `--prefix` to the keys of a Redis source, and derives their stored keys.
 
+use kvstore_storage::CacheSettings;
 use kvstore_types::{
     glob,
     limits::{REDIS_DATABASES, REDIS_NAME_BYTES_MAX},
@@ -25,6 +26,13 @@ impl KeySelection {
     /// Returns whether the user has asked to filter or rename the keys.
     pub(super) const fn is_set(&self) -> bool {
         self.pattern.is_some() || !self.prefix.is_empty()
+    }
+
+    /// Returns whether kvstore may evict the copy of a key.
+    pub(super) fn is_cached(&self, key: &RedisKey, cache: Option<&CacheSettings>) -> bool {
+        cache.is_some_and(|cache| {
+            stored_key(key, self).is_ok_and(|stored| cache.covers(stored.key.as_str()))
+        })
     }
 
     pub(super) fn includes(&self, key: &RedisKey) -> bool {

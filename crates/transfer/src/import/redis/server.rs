@@ -98,12 +98,15 @@ impl RedisSource {
             "Redis requires a password; set the variable REDISCLI_AUTH to it"
         );
 
+        // A further connection can make a full server evict keys, so the count starts before it.
+        let mut info = ServerInfo::read(&mut connection)?;
+        let history = ServerHistory::start(&mut connection, &info)?;
+
         // Tracking starts before INFO lists the databases, so that no write falls in between.
         let tracker = (changes != SourceChanges::Ignore)
             .then(|| ChangeTracker::start(&login, pattern.clone()))
             .transpose();
-        let info = ServerInfo::read(&mut connection)?;
-        let history = ServerHistory::start(&mut connection, &info)?;
+        info.refresh(&mut connection)?;
         let is_cluster = is_cluster_node(&mut connection, &info)?;
         let slots = is_cluster.then(|| OwnedSlots::read(&mut connection)).transpose()?;
 

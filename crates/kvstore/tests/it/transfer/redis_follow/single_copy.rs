@@ -123,3 +123,60 @@ fn expired_fields_of_running_redis_8_are_no_changes() {
     let redis = RedisServer::start_version_8(&[]).unwrap();
     expiries_are_no_changes(redis, setup, "HLEN app:h; EXISTS one", ":1; :0");
 }
+
+#[test]
+fn copy_that_kvstore_has_lost_is_reported() {
+    let mut servers = Move::from_redis();
+    let mut target = RespClient::connect(&servers.server);
+    // The import has sent database 0 when it reads the stream of database 1.
+    let keys = Vec::from_iter((0..2_000).map(|n| format!("k{n} 1"))).join(" ");
+    let setup = format!("DEL app:x; MSET {keys}; SELECT 1; XADD x 1 f v; SELECT 0");
+    let lose_copies = move |_: &mut RespClient| {
+        eventually("a batch is stored", || target.query("DBSIZE") != ":0");
+        succeed(&mut target, "FLUSHALL");
+    };
+
+    let output = import(&mut servers, (&setup, "", &[]), (AFTER_COPY, lose_copies), 2);
+    assert!(output.contains("kvstore has lost"), "{output}");
+}
+
+#[test]
+fn evicted_copies_are_counted_instead_of_reported_as_lost() {
+    let redis = RedisServer::start(&[]).expect("Redis starts");
+    let mut servers = Move::with_flags(redis, &["--cache-prefix", "db1:", "--cache-max-mb", "1"]);
+    succeed(&mut servers.source, "SET durable 1; SELECT 1");
+    for number in 0..150 {
+        succeed(&mut servers.source, &format!("SET page:{number} {}", "x".repeat(20_000)));
+    }
+
+    let url = super::documented_url(&servers.redis);
+    let notice = "150 entries are under a --cache-prefix";
+    let output = servers.spawn(&url, &[]).expect_exit(0);
+    assert!(output.contains(notice), "{output}");
+
+    let import = servers.follow(&url, &[]);
+    succeed(&mut servers.target, "SELECT 1; FLUSHDB");
+    let output = import.finish(0);
+    assert!(output.contains(notice), "{output}");
+}
+
+#[test]
+fn eviction_for_the_tracking_connection_is_reported() {
+    let redis = RedisServer::start(&["--maxmemory-policy", "volatile-lru"]).expect("Redis starts");
+    let mut servers = Move::from(redis);
+    succeed(&mut servers.source, "SET a 1; SET session 1 EX 5000");
+    super::documented_url(&servers.redis);
+
+    let relay = Relay::start(servers.redis.port());
+    relay.before("TRACKING", |wire| {
+        succeed(wire, "CONFIG SET maxmemory 1");
+        eventually("the key is evicted", || wire.query("EXISTS session") == ":0");
+        succeed(wire, "CONFIG SET maxmemory 0");
+    });
+
+    let url = format!("redis://mover:secret@127.0.0.1:{}", relay.port);
+    let output = servers.spawn(&url, &[]).expect_exit(2);
+    assert!(output.contains("Redis has evicted 1 key during"), "{output}");
+    let output = servers.spawn(&url, &[]).expect_exit(0);
+    assert!(output.contains("Redis has already evicted 1 key"), "{output}");
+}

@@ -230,7 +230,9 @@ fn imports_from_other_stores_match_the_command_line() {
     ] {
         open_import_dialog(&browser, "other.json", text);
         confirm_import(&browser, stored);
-        expect_exit(&by_command.client(&["import", "-"], text.as_bytes()), 0);
+        let mut arguments = vec!["import", "-"];
+        arguments.extend(text.starts_with(r#"{"db":"#).then_some("--keep-extra-keys"));
+        expect_exit(&by_command.client(&arguments, text.as_bytes()), 0);
     }
     let [page, command] =
         [&by_page, &by_command].map(|server| expect_exit(&server.client(&["export"], b""), 0));

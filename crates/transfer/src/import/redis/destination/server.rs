@@ -216,7 +216,7 @@ fn explain_listing(error: ClientError, prefix: &str) -> anyhow::Error {
     }
     anyhow!(
         "the token may not list the keys with the prefix {prefix:?}, which the import checks. Allow \
-         that, or select fewer keys. Without --follow, you can also use --keep-extra-keys"
+         that, or select fewer keys, for example by ending the Redis URL with a database number"
     )
 }
 

@@ -287,8 +287,18 @@ impl<'a> Mirror<'a> {
         self.databases.get(&database).map_or(0, |keys| keys.len() as u64)
     }
 
+    /// Returns the number of copies that kvstore may evict, or has evicted.
     pub(super) fn cached_copies(&self) -> u64 {
-        self.proof.cached_copies(&self.ledger)
+        let cache @ Some(_) = self.batcher.cache() else { return 0 };
+
+        let mut count = 0;
+        for &database in self.databases.keys() {
+            for name in self.names(database, |known| known.state.fingerprint().is_some()) {
+                let key = RedisKey { database, name, expires_at_millis: None };
+                count += u64::from(self.selection.is_cached(&key, cache));
+            }
+        }
+        count
     }
 
     pub(super) fn states(&self) -> impl Iterator<Item = &KeyState> {

@@ -297,12 +297,6 @@ impl<'a> CopyProof<'a> {
         Ok(is_hash && !Fingerprint::differ(Some(copied), Some(&present), now_millis(), mode))
     }
 
-    /// Returns the number of copies that kvstore may evict.
-    pub(super) fn cached_copies(&self, ledger: &Ledger) -> u64 {
-        let Some(cache) = &self.cache else { return 0 };
-        ledger.copied_keys().filter(|key| cache.covers(key.as_str())).count() as u64
-    }
-
     fn is_cached(&self, key: &Key) -> bool {
         self.cache.as_ref().is_some_and(|cache| cache.covers(key.as_str()))
     }

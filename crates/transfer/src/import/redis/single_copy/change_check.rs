@@ -1,7 +1,8 @@
 //! Finds out whether a Redis server has changed during an import that does not follow it.
 //!
-//! The import logs the [fingerprint](crate::import::redis::fingerprint) of each key in a temporary file. In the end, it
-//! reads the keys that tracking has reported again, and compares them with the log.
+//! The import logs the [fingerprint](crate::import::redis::fingerprint) of each key in a temporary file.
+//! In the end, it reads the keys that tracking has reported again, and compares them with the log. The
+//! log also shows whether kvstore still has each copy.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +10,7 @@ use std::{
     io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _},
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use foldhash::{HashMap, HashSet, quality::FixedState};
 use kvstore_types::CollectionKind;
 use tempfile::SpooledTempFile;
@@ -19,6 +20,7 @@ use crate::{
         batcher::Batcher,
         redis::{
             databases::SourceDatabases,
+            destination::{KeyScope, TargetServer},
             fingerprint::{Fingerprint, GroupsDigest, KeyReading, now_millis, read_number},
             groups::have_groups_changed,
             selection::KeySelection,
@@ -40,15 +42,21 @@ pub(super) struct CopyLog {
     file: BufWriter<SpooledTempFile>,
     databases: BTreeSet<u64>,
     streams: Vec<(RedisKey, GroupsDigest)>,
+    /// The IDs of the keys that kvstore may evict.
+    evictable: Vec<u64>,
 }
 
 impl CopyLog {
     pub(super) fn new() -> Self {
         let file = BufWriter::new(SpooledTempFile::new(REDIS_COPY_LOG_MEMORY_BYTES_MAX));
-        Self { file, databases: BTreeSet::new(), streams: Vec::new() }
+        Self { file, databases: BTreeSet::new(), streams: Vec::new(), evictable: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, readings: Vec<KeyReading>) -> anyhow::Result<()> {
+    pub(super) fn add(
+        &mut self,
+        readings: Vec<KeyReading>,
+        is_cached: impl Fn(&RedisKey) -> bool,
+    ) -> anyhow::Result<()> {
         for KeyReading { key, state } in readings {
             let Some(fingerprint) = state.fingerprint() else { continue };
             let id = key_id(key.database, &key.name);
@@ -56,11 +64,25 @@ impl CopyLog {
             fingerprint.write(&mut self.file).context(NO_SPACE)?;
 
             self.databases.insert(key.database);
+            if is_cached(&key) {
+                self.evictable.push(id);
+            }
             if fingerprint.kind == Some(CollectionKind::Stream) {
                 self.streams.push((key, fingerprint.groups));
             }
         }
         Ok(())
+    }
+
+    /// Returns the number of copied keys that are not in `present`, and have not expired.
+    fn count_missing(&mut self, present: &HashSet<u64>) -> io::Result<u64> {
+        let now = now_millis();
+        let mut missing = 0;
+        self.find(|id, copy| {
+            missing += u64::from(!present.contains(&id) && copy.outlasts(now));
+            false
+        })?;
+        Ok(missing)
     }
 
     /// Returns the last fingerprint of each copied key for which `is_wanted` returns `true`.
@@ -146,14 +168,32 @@ fn has_lost_copied_key(source: &mut RedisSource, log: &mut CopyLog) -> anyhow::R
         })?;
     }
 
-    let now = now_millis();
-    let mut has_lost = false;
-    let search = log.find(|id, copy| {
-        has_lost |= !present.contains(&id) && copy.outlasts(now);
-        false
-    });
-    search.context(NO_SPACE)?;
-    Ok(has_lost)
+    Ok(log.count_missing(&present).context(NO_SPACE)? > 0)
+}
+
+/// Fails if kvstore lacks a copy that has not expired, as it does after it has lost its data.
+pub(super) fn check_copies(
+    log: &mut CopyLog,
+    target: &TargetServer,
+    scope: &KeyScope,
+) -> anyhow::Result<()> {
+    let mut present = HashSet::default();
+    target.list(scope.prefixes(), |entries| {
+        let origins = entries
+            .iter()
+            .filter_map(|entry| scope.origin(&entry.key, entry.redis_name.as_deref()));
+        present.extend(origins.map(|origin| key_id(origin.database, &origin.name)));
+        Ok(())
+    })?;
+    present.extend(&log.evictable);
+
+    let lost = log.count_missing(&present).context(NO_SPACE)?;
+    ensure!(
+        lost == 0,
+        "kvstore has lost {} that the import has stored, or another program has deleted them",
+        kvstore_text::entries(lost)
+    );
+    Ok(())
 }
 
 /// Returns the selected databases that have or had keys, and whether the server has just one such database.

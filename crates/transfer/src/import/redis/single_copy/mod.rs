@@ -2,7 +2,7 @@
 
 mod change_check;
 
-use self::change_check::{CopyLog, find_change};
+use self::change_check::{CopyLog, check_copies, find_change};
 use super::{
     destination::{KeyScope, TargetServer, check_against_server},
     libraries::{LIBRARIES_CHANGED, SourceLibraries},
@@ -10,6 +10,7 @@ use super::{
     selection::KeySelection,
     server::{RedisSource, SourceChanges},
     server_history::SWAPPED,
+    visitor::RedisKey,
     writer::{RedisWriter, Skips},
 };
 use crate::import::batcher::Batcher;
@@ -36,9 +37,17 @@ pub(super) fn copy_once(
     }
 
     let libraries = SourceLibraries::read(source)?;
-    let log = copy_keys(source, &libraries, selection, batcher)?;
+    let mut log = copy_keys(source, &libraries, selection, batcher)?;
     // The last keys must be stored even if a check fails.
     batcher.wait_until_stored()?;
+
+    // With `--skip-invalid`, the log also has the keys that kvstore has rejected.
+    if let Some(target) = target
+        && source.is_tracked()
+        && batcher.stops_on_invalid()
+    {
+        check_copies(&mut log, target, &scope)?;
+    }
 
     // The source may have lost a key between the first check and the scan.
     if let (Some(target), Some(latest)) = (target, latest_earlier_revision)
@@ -69,6 +78,8 @@ fn copy_keys(
     batcher: &mut Batcher,
 ) -> anyhow::Result<CopyLog> {
     let mut log = CopyLog::new();
+    let cache = batcher.cache().cloned();
+    let is_cached = |key: &RedisKey| selection.is_cached(key, cache.as_ref());
     let mut writer = RedisWriter::new(batcher, selection);
     if source.is_tracked() {
         writer = writer.recording(Skips::Reported);
@@ -81,7 +92,7 @@ fn copy_keys(
             let count = names.len();
             source.copy_keys(database, names, &mut writer)?;
             source.count_seen(count);
-            log.add(writer.take_readings())
+            log.add(writer.take_readings(), is_cached)
         })
     });
     writer.finish(result)?;
