@@ -54,8 +54,7 @@ impl<'a> LineFields<'a> {
             && let Some(name) = &first_unknown
         {
             return Err(invalid_item(&format!(
-                "unknown field `{}`, expected one of `{}`, `ttl`",
-                name.escape_debug(),
+                "unknown field `{name}`, expected one of `{}`, `ttl`",
                 WireEntry::NAMES.join("`, `")
             )));
         }

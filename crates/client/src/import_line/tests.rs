@@ -121,7 +121,7 @@ fn invalid_line_is_rejected_with_a_reason() {
         (r#"{"key":"k","value":"v","ttl":1.5}"#, "ttl must be an integer; got 1.5"),
         (r#"{"key":"k","value":"v","ttl":"soon"}"#, "ttl must be an integer; got \"soon\""),
         ("5", "it must be a JSON object"),
-        (r#"{"key":"k","value":"v","tll":1}"#, "tll"),
+        (r#"{"key":"k","valeu":"v"}"#, "unknown field `valeu`"),
         (r#"{"key":"k","value":"v","value":"w"}"#, "duplicate field `value`"),
         (r#"{"key":"k","value":"v","ttl":1,"ttl":2}"#, "duplicate field `ttl`"),
         (r#"{"key":"k","value":"v"} x"#, "trailing"),
