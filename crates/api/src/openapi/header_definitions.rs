@@ -9,7 +9,7 @@ struct ResponseHeader {
     example: &'static str,
 }
 
-const HEADERS: [ResponseHeader; 19] = [
+const HEADERS: [ResponseHeader; 20] = [
     ResponseHeader {
         name: "Accept-Encoding",
         description: "Sent if the request body was encoded. The server accepts only unencoded \
@@ -100,6 +100,11 @@ const HEADERS: [ResponseHeader; 19] = [
         name: "WWW-Authenticate",
         description: "The authentication scheme to use for the token.",
         example: "Bearer realm=\"kvstore\"",
+    },
+    ResponseHeader {
+        name: "X-Accel-Buffering",
+        description: "Tells nginx to pass the response on without buffering it.",
+        example: "no",
     },
     ResponseHeader {
         name: "X-Content-Type-Options",

@@ -52,7 +52,7 @@ const CLOSING_LINE: &str = "{\"kind\":\"end\"}\n";
     responses(
         (
             status = 200, description = "The lines of the export", body = schemas::Bytes, content_type = "application/x-ndjson",
-            headers(("Vary")),
+            headers(("Vary"), ("X-Accel-Buffering")),
             examples(("closing_line" = (summary = "The last line", value = json!(CLOSING_LINE)))),
         ),
     ),
