@@ -40,7 +40,7 @@ impl ImportOptions {
         copy.start_check(self.with_metadata, self.rows.clone(), destination.client, batcher)?;
 
         // With `--skip-invalid`, the server decides which values are too large.
-        let value_bytes_max = destination.value_bytes_max.filter(|_| !self.skip_invalid);
+        let value_bytes_max = if self.skip_invalid { None } else { destination.value_bytes_max };
         self.judge(receiver, value_bytes_max, messages).await.map_err(nothing_stored)
     }
 

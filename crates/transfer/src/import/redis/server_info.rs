@@ -83,7 +83,8 @@ impl ServerInfo {
 
     /// Returns a warning if the server may have kinds of data that the import does not ask for.
     pub(super) fn version_warning(&self) -> Option<String> {
-        let (server, version) = (self.greeted("server")?, self.greeted("version")?);
+        let server = self.greeted("server")?;
+        let version = self.greeted("version")?;
         let (_, newest) = NEWEST_KNOWN_VERSIONS.iter().find(|(name, _)| *name == server)?;
 
         let mut numbers = version.split('.').map_while(|number| number.parse().ok());

@@ -73,7 +73,8 @@ impl RedisConnection {
                 bail!(SourceUnavailable(text.to_owned()));
             }
             if PASSING_ERRORS.contains(&error.code()) {
-                let (code, details) = (error.code(), error.details().unwrap_or_default());
+                let code = error.code();
+                let details = error.details().unwrap_or_default();
                 bail!(SourceUnavailable(format!("Redis is unavailable ({code} {details})")));
             }
         }

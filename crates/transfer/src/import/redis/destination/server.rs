@@ -252,7 +252,8 @@ fn text(json: Option<&RawValue>) -> anyhow::Result<Option<Cow<'_, str>>> {
 fn parse_field(json: &RawValue) -> Option<RedisElement> {
     let strings: Vec<String> = serde_json::from_str(json.get()).ok()?;
     let [name, value, rest @ ..] = strings.as_slice() else { return None };
-    let (name, value) = (escape::to_bytes(name), escape::to_bytes(value));
+    let name = escape::to_bytes(name);
+    let value = escape::to_bytes(value);
 
     Some(match rest.first() {
         Some(deadline) => RedisElement::ExpiringField(name, value, deadline.parse().ok()?),

@@ -248,7 +248,8 @@ impl Follower<'_> {
             batcher.report_missing(1, reason)?;
         }
 
-        let (entries, skipped) = (stored as u64, batcher.totals.skipped);
+        let entries = stored as u64;
+        let skipped = batcher.totals.skipped;
         batcher.totals = ImportTotals {
             lines: entries + skipped,
             entries,
